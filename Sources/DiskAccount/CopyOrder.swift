@@ -12,9 +12,13 @@ package enum CopyOrder {
 
     /// Those of `holders` before `own` in the order of `layer`, the first ones of all.
     ///
-    /// A holder has all records that need the layer, as far as is known; each has to be asked.
-    package static func keepers(of layer: Digest, among holders: Set<PeerID>, before own: PeerID) -> [PeerID] {
+    /// A holder has all records that need the layer, as far as is known; each has to be asked. None is named unless
+    /// there are `copies` of them: so many nodes keep the layer as if it were the only one.
+    package static func keepers(
+        of layer: Digest, among holders: Set<PeerID>, before own: PeerID, copies: Int = 1
+    ) -> [PeerID] {
         let rank = { (peer: PeerID) in (RendezvousHash.weight(of: peer, for: layer), peer) }
-        return Array(holders.filter { rank($0) > rank(own) }.sorted { rank($0) > rank($1) }.prefix(keepersMax))
+        let before = holders.filter { rank($0) > rank(own) }.sorted { rank($0) > rank($1) }
+        return before.count < copies ? [] : Array(before.prefix(keepersMax))
     }
 }

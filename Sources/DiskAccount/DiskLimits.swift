@@ -35,6 +35,10 @@ package struct DiskLimits: Sendable, Hashable {
     /// The cache's largest size; also the ceiling.
     package var maximum: DiskSpace?
     package var minimumFree: DiskSpace?
+    /// Nodes that should have each result that is worth keeping, this one included.
+    package var copiesMin = 1
+    /// Seconds that a step has to have taken for its result to be worth keeping.
+    package var copiedCostMin = 10.0
 
     package init() {}
 
@@ -54,7 +58,13 @@ package struct DiskLimits: Sendable, Hashable {
     /// What is followed on a disk of `total` bytes, in this order; none when the node collects nothing.
     package func policies(on total: Int64) -> [CollectionPolicy] {
         guard collects else { return [] }
-        if let policies { return policies.map { $0.policy(on: total) } }
+        if let policies {
+            // The operator's own policies replace the usual ones, but not the wish for free space.
+            let free = CollectionPolicy(
+                takesAll: true, reservedBytes: reservedBytes(of: total),
+                freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
+            return policies.map { $0.policy(on: total) } + (free.freeBytesMin > 0 ? [free] : [])
+        }
         var last = CollectionPolicy(
             reservedBytes: reservedBytes(of: total), bytesMax: maximum?.bytes(of: total) ?? 0,
             freeBytesMin: minimumFree?.bytes(of: total) ?? 0)

@@ -15,7 +15,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
         subcommands: [
             NodeCommand.self, KeygenCommand.self, BuildCommand.self, ReplayCommand.self, StatusCommand.self,
             ExplainCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self, UncordonCommand.self,
-            LeaveCommand.self,
+            CordonCommand.self, LeaveCommand.self,
             KeysCommand.self, StoreCommand.self, VersionCommand.self,
         ])
 

@@ -12,8 +12,14 @@ package protocol ClusterView: Sendable {
     func changeKeys(_ change: KeyChange) async throws -> [KeyView]
     /// What happened in a build of this node; nil when it is not known here. Without a reference: the last one.
     func report(ofBuild reference: String?) async -> BuildReport?
-    /// Takes a node out of service for new work, or back in. Throws when no member has that name.
+    /// Keeps new steps from a member, or takes it back into service. Throws when no member has that name, or it does not answer.
     func setDraining(node: String, _ draining: Bool) async throws
+    /// Drains a member, or this node without a name, and tells how far that is; without a limit the member's own counts.
+    ///
+    /// Throws as `setDraining` does, when the member is taken back into service meanwhile, and the errors of `tell`.
+    func drain(
+        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
+    ) async throws
     /// Tells the cluster good-bye and stops this node.
     func leave() async
     /// Asks nodes, by name or id, or all without any, and tells what each of them says as it comes, several at a time.

@@ -210,6 +210,9 @@ struct LoneNode: ClusterView {
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
     func report(ofBuild reference: String?) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }
+    func drain(
+        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
+    ) async throws {}
     func leave() async {}
     func usage(
         _ request: UsageRequest, at nodes: [String],

@@ -27,7 +27,10 @@ struct DiskLimitsTests {
         policy.filters = ["type==regular"]
         policy.reserved = .percent(10)
         limits.policies = [policy]
-        #expect(limits.policies(on: 1_000) == [CollectionPolicy(filters: ["type==regular"], reservedBytes: 100)])
+        let own = CollectionPolicy(filters: ["type==regular"], reservedBytes: 100)
+        #expect(limits.policies(on: 1_000) == [own, CollectionPolicy(takesAll: true, freeBytesMin: 7)])
+        limits.minimumFree = nil
+        #expect(limits.policies(on: 1_000) == [own])
         #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: 600, freeBytesMin: 100))
     }
 

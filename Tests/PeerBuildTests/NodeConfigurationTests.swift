@@ -17,6 +17,16 @@ internal import Worker
         }
     }
 
+    @Test func `copies and the time of a drain are read, and refused beyond their ranges`() throws {
+        func read(_ text: String) throws -> NodeConfiguration {
+            try ConfigurationFile.settings(in: "[cluster]\n" + text, path: "f").configuration(hostName: "h")
+        }
+        let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
+        #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60 && good.drainSeconds == 7_200)
+        #expect(
+            Self.faults { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)
+    }
+
     @Test func `a whole file is read`() throws {
         let text = """
             root = "/data"

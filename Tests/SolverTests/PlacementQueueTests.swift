@@ -114,6 +114,11 @@ import Testing
         #expect(!found.asksHome && found.peers == [peer(5)])
     }
 
+    @Test func `a segment leaves a home that drains`() throws {
+        let asked = try question(orders(try request(node: Self.home), home: known(1, .draining), [known(2)]).1)
+        #expect(!asked.asksHome && asked.peers == [peer(2)])
+    }
+
     private func emulator(at peer: PeerID) -> KnownNode {
         KnownNode(peer: peer, platforms: [Platform(os: "linux", architecture: "arm64")], slots: 2)
     }

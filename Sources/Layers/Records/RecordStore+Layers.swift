@@ -180,6 +180,26 @@ extension RecordStore {
         return keys
     }
 
+    /// The records whose steps took at least `seconds`, and those that have only layers of these; the last used first.
+    ///
+    /// The keys of the former are made of those of the latter, and are not found without them. Reads on a connection of its
+    /// own: builds go on meanwhile.
+    package func entries(worth seconds: Double) throws(RecordStoreError) -> [MapEntry] {
+        try reader().run(
+            """
+            SELECT key, cost, last_used FROM records AS candidate WHERE cost >= ?1 OR NOT EXISTS (
+                SELECT 1 FROM record_layers WHERE key = candidate.key
+                AND layer NOT IN (SELECT layer FROM record_layers JOIN records USING (key) WHERE cost >= ?1))
+            ORDER BY last_used DESC, key
+            """, [.real(seconds)]
+        ).compactMap { row in
+            guard let key = row[0].digest, case .real(let cost) = row[1], let lastUsed = row[2].integer else {
+                return nil
+            }
+            return MapEntry(key: CacheKey(key), cost: cost, lastUsed: lastUsed)
+        }
+    }
+
     /// Needs no room on the disk, whatever is sorted.
     private func reader() throws(RecordStoreError) -> SQLiteConnection {
         let connection = try SQLiteConnection(path: path)

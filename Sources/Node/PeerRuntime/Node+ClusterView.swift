@@ -123,16 +123,6 @@ extension Node: ClusterView {
 
     package func report(ofBuild reference: String?) async -> BuildReport? { builds.report(of: reference) }
 
-    package func setDraining(node name: String, _ draining: Bool) async throws {
-        guard name == settings.name || name == "\(selfID)" else {
-            guard peers.cluster.livePeers.contains(where: { $0.name == name || "\($0.id)" == name }) else {
-                throw NodeError.unknownMember(name)
-            }
-            throw NodeError.notHere(name)
-        }
-        await peers.cluster.setDraining(draining)
-    }
-
     package func leave() async {
         await peers.cluster.leave()
         finishLeaving()

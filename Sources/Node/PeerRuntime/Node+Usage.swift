@@ -5,6 +5,7 @@ internal import DiskAccount
 internal import Executing
 internal import Files
 internal import Git
+internal import Gossip
 internal import Home
 internal import Images
 internal import OCI
@@ -78,7 +79,9 @@ extension Node: LocalCache {
 
     /// Nodes that keep layers of this one longer, as far as their digests tell: whoever has a record has all its layers.
     private func layerKeepers() async throws -> [Digest: [PeerID]] {
-        guard !peers.cluster.livePeers.isEmpty else { return [:] }
+        // A draining node may leave, and counts on this node's copy.
+        let staying = Set(peers.cluster.livePeers.filter { !$0.load.isDraining }.map(\.id))
+        guard !staying.isEmpty else { return [:] }
         let keys = try await BlockingThread.run { [stores] in try stores.records.keysByLayer() }
         var rest = Array(Set(keys.values.joined()))[...]
         var holders: [CacheKey: [PeerID]] = [:]
@@ -86,7 +89,7 @@ extension Node: LocalCache {
             let some = Array(rest.prefix(Self.keysAtOnce))
             rest = rest.dropFirst(some.count)
             for (key, peers) in zip(some, await peers.digests.holders(of: some)) where !peers.isEmpty {
-                holders[key] = peers
+                holders[key] = peers.filter(staying.contains)
             }
         }
         return keys.reduce(into: [:]) { keepers, entry in
@@ -95,7 +98,8 @@ extension Node: LocalCache {
             var counts: [PeerID: Int] = [:]
             for key in entry.value { for peer in holders[key] ?? [] { counts[peer, default: 0] += 1 } }
             keepers[entry.key] = CopyOrder.keepers(
-                of: entry.key, among: Set(counts.filter { $0.value == entry.value.count }.keys), before: selfID)
+                of: entry.key, among: Set(counts.filter { $0.value == entry.value.count }.keys), before: selfID,
+                copies: settings.disk.copiesMin)
         }
     }
 

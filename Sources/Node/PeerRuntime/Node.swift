@@ -82,8 +82,9 @@ package final class Node: Sendable {
         history = try Self.history(
             settings, root.stores, fetcher: executing.fetcher, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
-            stores: root.stores, peers: peers, executing: executing, home: home, history: history.server, logger: logger
-        )
+            stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
+            drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
+            logger: logger)
         machine = MachineSampler(root: root.path)
         addressNews = Mutex(AddressNews(peers.toldAddresses))
         await listen()
@@ -158,6 +159,7 @@ package final class Node: Sendable {
         // Beside the rest: builds need not wait for it, and what stops the node ends it first.
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
+        jobs.start { [weak self] in await self?.keepCopies() }
         await discover()
         let addresses = await peers.seeds.lookUp()
         await withTaskGroup(of: Void.self) { group in

@@ -25,6 +25,8 @@ package struct NodeParameters: Sendable {
     /// Whether nodes on this node's links are found by multicast DNS, and find this one.
     package var usesMulticastDNS: Bool
     package var keys: ClusterKeyRing
+    /// Longest time that a drain takes, unless it names its own; with zero a node that is told to stop does so at once.
+    package var drainLimit = Duration.seconds(60)
     /// How long a retired key still opens, for members that were away.
     package var keyGraceSeconds: UInt64
     package var clusterName: String
@@ -121,12 +123,12 @@ package enum NodeError: Error, CustomStringConvertible {
     case publicBind(PeerAddress)
     case nothingToAdvertise(PeerAddress)
     case unknownMember(String)
-    case notHere(String)
 
     package var description: String {
         switch self {
         case .rootInUse(let root):
-            "another node uses the root directory \(root); stop it, or give this one its own --root"
+            "another node\(RootHistory(root: root).lastName.map { ", \($0)," } ?? "") uses the root directory \(root); "
+                + "stop it, or give this one its own --root"
         case .root(let root, let why): "the root directory \(root) cannot be used: \(why)"
         case .publicBind(let address):
             "without --cluster-key-file a node binds to loopback only, and \(address) is not; "
@@ -135,7 +137,6 @@ package enum NodeError: Error, CustomStringConvertible {
             "\(address) stands for all addresses, and this machine has none that peers could reach; "
                 + "give one with --advertise, or bind to one with --bind"
         case .unknownMember(let name): "no member is called \"\(name)\"; `peerbuild status` lists them"
-        case .notHere(let name): "only node \"\(name)\" itself can do this: address it with --addr"
         }
     }
 }

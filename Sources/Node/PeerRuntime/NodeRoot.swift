@@ -24,6 +24,7 @@ struct NodeRoot: Sendable {
     init(_ settings: NodeParameters, _ logger: Logger) throws {
         let root = settings.root
         lock = try RootLock(root: root)
+        try RootHistory(root: root).checkLayerFormat()
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.startSeconds)
@@ -42,5 +43,6 @@ struct NodeRoot: Sendable {
         ring = try ClusterKeyRing.atStart(
             keyFile: settings.keys, kept: root + "/keyring", now: UInt64(settings.startSeconds))
         try ring.keep(at: root + "/keyring")
+        RootHistory(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
     }
 }

@@ -23,10 +23,12 @@ struct PeerServer: Sendable {
     static let pullRequestLimit = Duration.seconds(10)
 
     let cluster: ClusterShell
+    let drains: DrainService
     let digests: CacheMapShell
     let keys: KeyShell
     let snapshots: SnapshotStore
     let blobs: ContentStore
+    let taker: CopyTaker
     let executing: ExecutionParts
     let execution: ExecutionService
     let exports: ImagePushService
@@ -39,10 +41,12 @@ struct PeerServer: Sendable {
 
     init(
         stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: HomeParts, history: HistoryServer,
-        logger: Logger
+        drain: NodeDrain, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        drains = DrainService(cluster: peers.cluster, own: drain)
+        taker = CopyTaker(stores: stores, executing: executing, cluster: peers.cluster, digests: peers.digests)
         self.executing = executing
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,
@@ -62,7 +66,7 @@ struct PeerServer: Sendable {
             return
         }
         do {
-            try await serve(service, from: peer, stream)
+            try await drains.own.work.during(service, on: stream) { try await serve(service, from: peer, stream) }
         } catch {
             calls.note(
                 .failure(service, peer), logger, .debug, "a call of a peer failed",
@@ -85,6 +89,8 @@ struct PeerServer: Sendable {
         case .content: try await content(stream)
         case .lease: try await lease(stream)
         case .reunion: try await executing.reunion.serve(stream, from: peer)
+        case .copies: try await taker.serve(stream, from: peer)
+        case .drain: try await drains.serve(stream)
         case .prefetch: try await prefetch(stream)
         case .layer: try await layer(stream)
         case .blob: try await blob(stream)

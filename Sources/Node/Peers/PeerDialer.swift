@@ -12,6 +12,10 @@ package enum PeerService: String, Sendable, CaseIterable {
     case lease
     /// Asks a peer to compare the results that both made while they were apart.
     case reunion
+    /// Asks a peer to keep copies of results.
+    case copies
+    /// Takes a peer out of service, or back.
+    case drain
     /// Blobs of registries, which one node pulls for all.
     case image
     /// Pages of a cache-map digest.
@@ -33,6 +37,7 @@ package enum PeerService: String, Sendable, CaseIterable {
     var priority: StreamPriority {
         switch self {
         case .layer, .blob, .image: .pull
+        case .copies, .drain: .control
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage:
             .control

@@ -56,6 +56,7 @@ struct ConfigurationFile {
                     [
                         "name": .clusterName, "node-name": .name, "bind": .bind, "advertise": .advertise,
                         "join": .join, "key-file": .clusterKeyFile, "key-grace": .keyGrace,
+                        "drain-timeout": .drainLimit, "min-copies": .copiesMin, "min-copies-cost": .copiedCostMin,
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
                         "packet-limit": .packetLimit,
                     ])

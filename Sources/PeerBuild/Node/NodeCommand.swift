@@ -22,6 +22,10 @@ struct NodeCommand: AsyncParsableCommand {
     @Flag(help: "Finds nodes on this link by multicast DNS, and is found; all still need the cluster's key.")
     var mdns = false
     @Option(help: "Time for which a retired cluster key still works (default 24h).") var keyGrace: String?
+    @Option(help: "Time that a stopping node has to finish its work and hand over its results (default 60s).")
+    var drainTimeout: String?
+    @Option(help: "Nodes that keep each result worth keeping, 1 to 8 (default 1).") var minCopies: String?
+    @Option(help: "Run time from which a step's result is worth keeping (default 10s).") var minCopiesCost: String?
     @Option(help: "File with the cluster's key, mode 0600; see keygen.") var clusterKeyFile: String?
     @Option(help: "Name of the cluster; nodes of other names are ignored (default: default).") var clusterName: String?
     @Option(help: "Largest packet of gossip in bytes, 512 to 8900 (default 1200).") var packetLimit: String?
@@ -68,6 +72,7 @@ struct NodeCommand: AsyncParsableCommand {
         var settings = NodeSettings()
         let single: [(NodeSettings.Key, String?)] = [
             (.name, name), (.root, root), (.bind, bind), (.keyGrace, keyGrace), (.clusterKeyFile, clusterKeyFile),
+            (.drainLimit, drainTimeout), (.copiesMin, minCopies), (.copiedCostMin, minCopiesCost),
             (.clusterName, clusterName), (.slots, slots), (.logLevel, logLevel), (.logFormat, logFormat),
             (.authority, authority), (.certificate, certificate), (.key, key), (.runtime, runtime),
             (.cacheMax, cacheMax), (.cacheReserved, cacheReserved), (.cacheFreeMin, cacheMinFree),

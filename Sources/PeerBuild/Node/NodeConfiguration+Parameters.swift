@@ -21,6 +21,7 @@ extension NodeConfiguration {
             return address
         }
         if let keyGraceSeconds { parameters.keyGraceSeconds = UInt64(keyGraceSeconds) }
+        if let drainSeconds { parameters.drainLimit = .seconds(drainSeconds) }
         parameters.join = join
         parameters.usesMulticastDNS = usesMulticastDNS
         parameters.clusterName = clusterName

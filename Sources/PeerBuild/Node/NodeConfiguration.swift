@@ -34,6 +34,11 @@ struct NodeConfiguration: Sendable, Hashable {
     var keyGraceSeconds: Int?
     /// Longest grace: a week.
     static let keyGraceSecondsMax = 7 * 86_400
+    /// Seconds that a drain may take; nil is the default.
+    var drainSeconds: Int?
+    /// Longest drain, and longest run time that `--min-copies-cost` may name: a day.
+    static let drainSecondsMax = 86_400
+    static let copiesRange = 1...8
     /// HOST:PORT of nodes to join, or DNS names with SRV records.
     var join: [String] = []
     /// File with the base64 of 32 bytes; one key a line, the first one seals.

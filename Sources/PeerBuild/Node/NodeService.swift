@@ -1,4 +1,5 @@
 internal import BuildKitAPI
+internal import DiskAccount
 internal import Foundation
 internal import Logging
 internal import PeerRuntime
@@ -16,6 +17,10 @@ extension NodeCommand {
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
             let service = try await RunningNode.start(
                 parameters, addresses: configuration.apiAddresses, tls: configuration.apiTLS, logger: logger)
+            if !parameters.disk.collects, parameters.disk.minimumFree != nil || parameters.disk.policies != nil {
+                logger.warning(
+                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
+            }
             await service.untilToldToStop(logger: logger)
             await service.stop(grace: stopGrace)
         } catch {
@@ -47,7 +52,7 @@ final class RunningNode: Sendable {
         do {
             let server = try APIServer(
                 addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
-                logger: logger)
+                door: node.door, logger: logger)
             let running = RunningNode(node: node, server: server)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")
@@ -65,13 +70,21 @@ final class RunningNode: Sendable {
         }
     }
 
-    /// Returns at SIGTERM or SIGINT, or when the node has left the cluster; ends neither the node nor its client API.
+    /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
+    ///
+    /// Ends neither the node nor its client API.
     func untilToldToStop(logger: Logger) async {
         let (words, told) = AsyncStream.makeStream(of: Void.self)
+        let (firsts, first) = AsyncStream.makeStream(of: Void.self)
         // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
         let signals = Task {
-            await Signals.first(of: [SIGTERM, SIGINT])
-            told.yield()
+            await Signals.each(of: [SIGTERM, SIGINT]) { ($0 == 1 ? first : told).yield() }
+        }
+        let drain = Task { [node] in
+            for await _ in firsts {
+                await node.drainBeforeStop()
+                told.yield()
+            }
         }
         Task { [work] in
             _ = await work.result
@@ -83,6 +96,7 @@ final class RunningNode: Sendable {
         }
         for await _ in words { break }
         signals.cancel()
+        drain.cancel()
     }
 
     /// Leaves the cluster and ends the node; calls under way get their answers if they have them within the grace.

@@ -47,6 +47,7 @@ extension NodeSettings {
                 fault(.bind, result.bind, "needs --cluster-key-file; without a key only loopback is served")
             }
             readCluster(&result)
+            readParting(&result)
             result.runtime = text(.runtime)
             result.provenanceDirectory = text(.provenanceDirectory)
             result.forbidsNewPrivileges = flag(.noNewPrivileges)
@@ -82,6 +83,25 @@ extension NodeSettings {
             } else {
                 fault(.keyGrace, text, "must be a time from 0s to 168h, such as 24h")
             }
+        }
+
+        /// How work and results outlive the node.
+        private mutating func readParting(_ result: inout NodeConfiguration) {
+            result.drainSeconds = secondsOfDay(.drainLimit)
+            if let seconds = secondsOfDay(.copiedCostMin) { result.disk.copiedCostMin = Double(seconds) }
+            guard let text = text(.copiesMin) else { return }
+            let range = NodeConfiguration.copiesRange
+            guard let copies = Int(text), range.contains(copies) else {
+                return fault(.copiesMin, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
+            }
+            result.disk.copiesMin = copies
+        }
+
+        private mutating func secondsOfDay(_ key: Key) -> Int? {
+            guard let text = text(key) else { return nil }
+            if let seconds = Self.seconds(text), seconds <= NodeConfiguration.drainSecondsMax { return seconds }
+            fault(key, text, "must be a time from 0s to 24h, such as 90s")
+            return nil
         }
 
         /// `90s`, `30m` or `24h`; a bare number is seconds.

@@ -3,8 +3,8 @@ internal import Glibc
 
 /// Signals as something to wait for.
 enum Signals {
-    /// Returns when one of the signals arrives, or the task is cancelled.
-    static func first(of numbers: [Int32]) async {
+    /// Calls `arrived` for each of the signals, with the count so far, until the task is cancelled.
+    static func each(of numbers: [Int32], _ arrived: (Int) -> Void) async {
         let (arrivals, continuation) = AsyncStream.makeStream(of: Void.self)
         let sources = numbers.map { number in
             // The default action would end the process before the source hears of it.
@@ -15,6 +15,10 @@ enum Signals {
             return source
         }
         defer { for source in sources { source.cancel() } }
-        for await _ in arrivals { return }
+        var count = 0
+        for await _ in arrivals {
+            count += 1
+            arrived(count)
+        }
     }
 }

@@ -30,7 +30,8 @@ struct PlacementSearch: Sendable {
         let nodes = peers + (peers.isEmpty || home.runs(request.platform) ? [home] : [])
         groups = Placement.groups(nodes.map { ($0.peer, $0.standing) }, excluding: request.assignment.excluded)[...]
         begunAt = request.assignment.node.flatMap { node in
-            let goesOn = nodes.contains { $0.peer == node && $0.standing != .unable }
+            // A draining home is asked again after all others: its steps would end with it.
+            let goesOn = nodes.contains { $0.peer == node && $0.standing < .draining }
             return goesOn && !request.assignment.excluded.contains(node) ? node : nil
         }
         var seen: Set<Digest> = []

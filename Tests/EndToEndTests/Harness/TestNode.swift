@@ -45,6 +45,8 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
             arguments += ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, resolver]
         }
         arguments += [try Self.binary(), "node", "--name", name, "--root", self.root, "--addr", address]
+        // Tests of other things have no use for a stop that hands results over; `more` may say otherwise.
+        arguments += ["--drain-timeout", "0s"]
         arguments += ["--bind", bind, "--slots", "\(slots)"] + join.flatMap { ["--join", $0] } + more
         if let keyFile { arguments += ["--cluster-key-file", keyFile] }
         self.arguments = arguments
@@ -128,11 +130,11 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         }
     }
 
-    /// Takes nodes out of service for new work, each told itself, and waits until this one knows.
+    /// Keeps new steps from nodes, each told itself, and waits until this one knows.
     func drain(_ nodes: [TestNode]) async throws {
         for node in nodes {
-            let result = try await node.command(["drain", node.name])
-            guard result.status == 0 else { throw HarnessFailure("drain \(node.name): \(result.errors)") }
+            let result = try await node.command(["cordon", node.name])
+            guard result.status == 0 else { throw HarnessFailure("cordon \(node.name): \(result.errors)") }
             try await eventually("\(name) knows that \(node.name) is drained", state: { log }) {
                 try await status().members.first { $0.name == node.name }?.conditions.contains("draining") == true
             }

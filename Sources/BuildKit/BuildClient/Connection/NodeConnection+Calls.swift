@@ -21,11 +21,14 @@ extension NodeConnection {
         return try await call("explain") { [request] in try await cluster.explain(request, options: Self.options) }
     }
 
-    package func drain(node: String, _ isDraining: Bool) async throws {
+    /// Keeps new steps from a node, or takes it back into service.
+    package func cordon(node: String, _ isCordoned: Bool) async throws {
         var request = Peerbuild_V1_DrainRequest()
         request.node = node
-        request.drain = isDraining
-        _ = try await call("drain") { [request] in try await cluster.drain(request, options: Self.options) }
+        request.drain = isCordoned
+        _ = try await call(isCordoned ? "cordon" : "uncordon") { [request] in
+            try await cluster.drain(request, options: Self.options)
+        }
     }
 
     package func leave() async throws {

@@ -31,7 +31,7 @@ package final class APIServer: Sendable {
     /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode.
     package init(
         addresses: [APIAddress], tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
-        history: any BuildHistory, cluster: any ClusterView, logger: Logger
+        history: any BuildHistory, cluster: any ClusterView, door: ClientDoor = ClientDoor(), logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []
@@ -55,12 +55,14 @@ package final class APIServer: Sendable {
                 shutdown: shutdown, logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
-            HealthService(),
+            HealthService(door: door),
             ClusterService(cluster: cluster),
         ]
         self.builds = builds
         self.shutdown = shutdown
-        self.servers = transports.map { GRPCServer(transport: $0, services: services) }
+        self.servers = transports.map {
+            GRPCServer(transport: $0, services: services, interceptors: [DoorInterceptor(door: door)])
+        }
         self.sockets = sockets
         self.addresses = sockets.map(\.address)
     }

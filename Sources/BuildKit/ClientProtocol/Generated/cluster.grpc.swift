@@ -61,6 +61,19 @@ package enum Peerbuild_V1_Cluster: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "DrainFully" metadata.
+        package enum DrainFully: Sendable {
+            /// Request type for "DrainFully".
+            package typealias Input = Peerbuild_V1_DrainFullyRequest
+            /// Response type for "DrainFully".
+            package typealias Output = Peerbuild_V1_DrainProgress
+            /// Descriptor for "DrainFully".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Cluster"),
+                method: "DrainFully",
+                type: .serverStreaming
+            )
+        }
         /// Namespace for "Leave" metadata.
         package enum Leave: Sendable {
             /// Request type for "Leave".
@@ -118,6 +131,7 @@ package enum Peerbuild_V1_Cluster: Sendable {
             Status.descriptor,
             Explain.descriptor,
             Drain.descriptor,
+            DrainFully.descriptor,
             Leave.descriptor,
             Keys.descriptor,
             DiskUsage.descriptor,
@@ -178,6 +192,10 @@ extension Peerbuild_V1_Cluster {
 
         /// Handle the "Drain" method.
         ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_DrainRequest` messages.
         ///   - context: Context providing information about the RPC.
@@ -189,6 +207,24 @@ extension Peerbuild_V1_Cluster {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DrainRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainResponse>
+
+        /// Handle the "DrainFully" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_DrainFullyRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_DrainProgress` messages.
+        func drainFully(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DrainFullyRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress>
 
         /// Handle the "Leave" method.
         ///
@@ -297,6 +333,10 @@ extension Peerbuild_V1_Cluster {
 
         /// Handle the "Drain" method.
         ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
         ///   - context: Context providing information about the RPC.
@@ -308,6 +348,24 @@ extension Peerbuild_V1_Cluster {
             request: GRPCCore.ServerRequest<Peerbuild_V1_DrainRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DrainResponse>
+
+        /// Handle the "DrainFully" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_DrainProgress` messages.
+        func drainFully(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_DrainFullyRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress>
 
         /// Handle the "Leave" method.
         ///
@@ -414,6 +472,10 @@ extension Peerbuild_V1_Cluster {
 
         /// Handle the "Drain" method.
         ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        ///
         /// - Parameters:
         ///   - request: A `Peerbuild_V1_DrainRequest` message.
         ///   - context: Context providing information about the RPC.
@@ -425,6 +487,25 @@ extension Peerbuild_V1_Cluster {
             request: Peerbuild_V1_DrainRequest,
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_DrainResponse
+
+        /// Handle the "DrainFully" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_DrainFullyRequest` message.
+        ///   - response: A response stream of `Peerbuild_V1_DrainProgress` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        func drainFully(
+            request: Peerbuild_V1_DrainFullyRequest,
+            response: GRPCCore.RPCWriter<Peerbuild_V1_DrainProgress>,
+            context: GRPCCore.ServerContext
+        ) async throws
 
         /// Handle the "Leave" method.
         ///
@@ -536,6 +617,17 @@ extension Peerbuild_V1_Cluster.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
+            forMethod: Peerbuild_V1_Cluster.Method.DrainFully.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DrainFullyRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DrainProgress>(),
+            handler: { request, context in
+                try await self.drainFully(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Cluster.Method.Leave.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_LeaveRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_LeaveResponse>(),
@@ -616,6 +708,17 @@ extension Peerbuild_V1_Cluster.ServiceProtocol {
             context: context
         )
         return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func drainFully(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DrainFullyRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress> {
+        let response = try await self.drainFully(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return response
     }
 
     package func leave(
@@ -702,6 +805,23 @@ extension Peerbuild_V1_Cluster.SimpleServiceProtocol {
                 context: context
             ),
             metadata: [:]
+        )
+    }
+
+    package func drainFully(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_DrainFullyRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress> {
+        return GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress>(
+            metadata: [:],
+            producer: { writer in
+                try await self.drainFully(
+                    request: request.message,
+                    response: writer,
+                    context: context
+                )
+                return [:]
+            }
         )
     }
 
@@ -815,6 +935,10 @@ extension Peerbuild_V1_Cluster {
 
         /// Call the "Drain" method.
         ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
         ///   - serializer: A serializer for `Peerbuild_V1_DrainRequest` messages.
@@ -830,6 +954,29 @@ extension Peerbuild_V1_Cluster {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DrainResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DrainResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "DrainFully" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_DrainFullyRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_DrainProgress` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func drainFully<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_DrainFullyRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DrainFullyRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DrainProgress>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_DrainProgress>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "Leave" method.
@@ -999,6 +1146,10 @@ extension Peerbuild_V1_Cluster {
 
         /// Call the "Drain" method.
         ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+        ///
         /// - Parameters:
         ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
         ///   - serializer: A serializer for `Peerbuild_V1_DrainRequest` messages.
@@ -1020,6 +1171,38 @@ extension Peerbuild_V1_Cluster {
             try await self.client.unary(
                 request: request,
                 descriptor: Peerbuild_V1_Cluster.Method.Drain.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "DrainFully" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_DrainFullyRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_DrainProgress` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func drainFully<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_DrainFullyRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DrainFullyRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DrainProgress>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_DrainProgress>) async throws -> Result
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.serverStreaming(
+                request: request,
+                descriptor: Peerbuild_V1_Cluster.Method.DrainFully.descriptor,
                 serializer: serializer,
                 deserializer: deserializer,
                 options: options,
@@ -1212,6 +1395,10 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
 
     /// Call the "Drain" method.
     ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+    ///
     /// - Parameters:
     ///   - request: A request containing a single `Peerbuild_V1_DrainRequest` message.
     ///   - options: Options to apply to this RPC.
@@ -1230,6 +1417,33 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DrainRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DrainResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "DrainFully" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_DrainFullyRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func drainFully<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_DrainFullyRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_DrainProgress>) async throws -> Result
+    ) async throws -> Result where Result: Sendable {
+        try await self.drainFully(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DrainFullyRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DrainProgress>(),
             options: options,
             onResponse: handleResponse
         )
@@ -1407,6 +1621,10 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
 
     /// Call the "Drain" method.
     ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Keeps new steps from a node (`peerbuild cordon`), or takes it back into service; answers at once.
+    ///
     /// - Parameters:
     ///   - message: request message to send.
     ///   - metadata: Additional metadata to send, defaults to empty.
@@ -1428,6 +1646,37 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             metadata: metadata
         )
         return try await self.drain(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "DrainFully" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Also turns new clients away, waits for the node's work and gives its results to other nodes.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func drainFully<Result>(
+        _ message: Peerbuild_V1_DrainFullyRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_DrainProgress>) async throws -> Result
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_DrainFullyRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.drainFully(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -23,14 +23,15 @@ struct IncomingCall: Sendable {
                 handle.cancel()
                 leave.finish()
             }
-            let context = ServerContext(
+            var context = ServerContext(
                 descriptor: method, remotePeer: peer, localPeer: "peerbuild", cancellation: handle)
+            context.transportSpecific = CallerConnection(connection: connection)
             let stream = RPCStream(
                 descriptor: method,
                 inbound: Inbound(wrapping: ReceivedParts(connection: connection, state: state) { $0.request }),
                 outbound: Outbound(wrapping: AnswerWriter(connection: connection, state: state)))
             await withTaskGroup(of: Void.self) { group in
-                group.addTask { await handler(stream, context) }
+                group.addTask { [context] in await handler(stream, context) }
                 group.addTask {
                     for await _ in gone {}
                     try? await Task.sleep(for: connection.limits.cancellationGrace)

@@ -124,6 +124,16 @@ package actor DiskKeeper {
         }
     }
 
+    /// Makes room for a copy of another node's result; false when `bytes` do not fit below the ceiling then.
+    func makeRoom(forCopyOf bytes: Int64) async -> Bool {
+        await makeRoom(for: bytes)
+        guard let (free, total) = disk() else { return true }
+        guard (0...total).contains(bytes) else { return false }
+        let own = gauge.total(whenFree: free)
+        return limits.ceiling(on: total, share: own.map { $0 + free } ?? total).admits(
+            bytes, total: own ?? 0, free: free)
+    }
+
     /// Makes much more room than there is, for work that found the disk full; all that can be made if it `isLast`.
     ///
     /// False when there is hardly more then. What the work wrote has to be gone.
@@ -241,6 +251,15 @@ package actor DiskKeeper {
     private func warn() {
         if let warned, Self.now - warned < Self.warningPeriod { return }
         warned = Self.now
+        if let (free, total) = disk(), let own = gauge.total(whenFree: free),
+            let most = limits.ceiling(on: total, share: own + free).bytesMax, own > most
+        {
+            return logger.warning(
+                """
+                --cache-max is \(most / 1_000) kB, but \(own / 1_000) kB are in use: builds go on, and their results are \
+                removed when they end; raise --cache-max to keep them
+                """)
+        }
         logger.warning("the disk has too little room for steps: \(shortage)")
     }
 

@@ -1,0 +1,75 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Foundation
+internal import OCI
+internal import Peers
+internal import Records
+internal import Solver
+internal import SwiftProtobuf
+internal import Tasks
+
+/// Offers results to one node, one after the other: the asking side of "copies".
+struct CopyCall: Sendable {
+    /// A node that takes copies says so at once.
+    static let firstWordLimit = Duration.seconds(5)
+    /// For the layers of one result; a transfer that stalls ends sooner by its own limits.
+    static let resultLimit = Duration.seconds(600)
+    /// Refusals in a row after which a node is taken to be full.
+    private static let refusalsMax = 8
+    /// A step's description may be a whole script.
+    private static let nameCharactersMax = 4_096
+
+    let dialer: any PeerDialer
+    let taker: PeerID
+
+    /// A record as it is offered.
+    static func offer(_ record: CacheRecord, aliases: [CacheKey]) -> Peerbuild_Peer_V1_CopyOffer {
+        .with {
+            $0.key = Data(record.key.digest.bytes)
+            $0.aliases = aliases.prefix(CopyTaker.aliasesMax).map { Data($0.digest.bytes) }
+            $0.record = PeerMessage.record(
+                FoundRecord(
+                    canonicalKey: record.canonicalKey, result: VertexResult(outputs: record.outputs, holders: [])))
+            $0.created = record.created
+            $0.lastUsed = record.lastUsed
+            $0.cost = record.cost
+            $0.name = String(record.description.prefix(nameCharactersMax))
+        }
+    }
+
+    /// Tells the node's answer to each offer, by the offer's position.
+    ///
+    /// - Throws: when the node takes nothing more: it drains, is full, does not answer, or is too old for the call.
+    func give(
+        _ offers: [Peerbuild_Peer_V1_CopyOffer], answered: @Sendable (Int, Peerbuild_Peer_V1_CopyAnswer) async -> Void
+    ) async throws {
+        let silence = PeerCallError.timedOut(service: PeerService.copies.rawValue, taker)
+        let stream = try await withTimeLimit(Self.firstWordLimit, orThrow: silence) {
+            try await dialer.open(.copies, to: taker)
+        }
+        func answer(within limit: Duration) async throws -> Peerbuild_Peer_V1_CopyAnswer {
+            let answer = try await withTimeLimit(limit, orThrow: silence) {
+                try await stream.receive(Peerbuild_Peer_V1_CopyAnswer.self)
+            }
+            guard !answer.draining else { throw Closed(description: "it is draining") }
+            return answer
+        }
+        try await withTaskCancellationHandler {
+            defer { stream.reset() }
+            _ = try await answer(within: Self.firstWordLimit)
+            var refusals = 0
+            for (index, offer) in offers.enumerated() {
+                try await stream.send(offer)
+                let answer = try await answer(within: Self.resultLimit)
+                await answered(index, answer)
+                refusals = answer.refusal.isEmpty ? 0 : refusals + 1
+                guard refusals < Self.refusalsMax else { throw Closed(description: answer.refusal) }
+            }
+            await stream.finish()
+        } onCancel: {
+            stream.reset()
+        }
+    }
+
+    private struct Closed: Error, CustomStringConvertible { let description: String }
+}
