@@ -1,10 +1,11 @@
 # Sourced by scripts/demo and scripts/bench: nodes on loopback in a directory of their own, and their end.
-# Gives $peerbuild, $work, start_cluster, stop_cluster, address, wait_for_members, run_bundle.
+# Gives $peerbuild, $work, start_cluster, restart_node, stop_cluster, address, wait_for_members, run_bundle.
 # $NODE_OPTIONS are more options of each node.
 
 work=
 nodes=()
 pids=()
+ports=()
 
 fail() {
     echo "${0##*/}: $*" >&2
@@ -68,23 +69,45 @@ address() { echo "unix://$work/$1.sock"; }
 
 # start_cluster SLOTS NAME...: nodes with one key; the first is the seed of the others.
 start_cluster() {
-    local slots=$1 name port seed=
+    local name
+    node_slots=$1 first_node=${#nodes[@]}
     shift
     (umask 077 && "$peerbuild" keygen >"$work/key")
     for name in "$@"; do
-        port=$(free_port)
-        "$peerbuild" node --name "$name" --root "$work/$name" --addr "$(address "$name")" --bind "127.0.0.1:$port" \
-            ${seed:+--join "$seed"} --cluster-key-file "$work/key" --slots "$slots" ${NODE_OPTIONS:-} \
-            >"$work/$name.log" 2>&1 &
-        pids+=($!)
         nodes+=("$name")
-        seed=${seed:-127.0.0.1:$port}
-        until [ -S "$work/$name.sock" ]; do
-            kill -0 "${pids[-1]}" 2>/dev/null || fail "node $name did not start"
-            sleep 0.05
-        done
+        ports[${#nodes[@]} - 1]=$(free_port)
+        : >"$work/$name.log"
+        start_node $((${#nodes[@]} - 1))
     done
     wait_for_members "$@"
+}
+
+# start_node INDEX: the process of that one of $nodes; returns when it listens for clients.
+start_node() {
+    local name=${nodes[$1]} seed=
+    # The first node needs a seed only when it comes back.
+    if [ "$1" != "$first_node" ]; then
+        seed=127.0.0.1:${ports[first_node]}
+    elif [ ${#nodes[@]} -gt $(($1 + 1)) ]; then
+        seed=127.0.0.1:${ports[$1 + 1]}
+    fi
+    "$peerbuild" node --name "$name" --root "$work/$name" --addr "$(address "$name")" --bind "127.0.0.1:${ports[$1]}" \
+        ${seed:+--join "$seed"} --cluster-key-file "$work/key" --slots "$node_slots" ${NODE_OPTIONS:-} \
+        >>"$work/$name.log" 2>&1 &
+    pids[$1]=$!
+    until [ -S "$work/$name.sock" ]; do
+        kill -0 "${pids[$1]}" 2>/dev/null || fail "node $name did not start"
+        sleep 0.05
+    done
+}
+
+# restart_node INDEX [empty]: SIGTERM, and a new start once the node has ended; `empty` takes its root directory away between.
+restart_node() {
+    kill -TERM "${pids[$1]}"
+    wait "${pids[$1]}" || fail "node ${nodes[$1]} ended with $?"
+    if [ -n "${2:-}" ]; then rm -rf "${work:?}/${nodes[$1]}"; fi
+    start_node "$1"
+    wait_for_members "${nodes[@]}"
 }
 
 alive() { "$peerbuild" status -H "$(address "$1")" --format json | jq '[.members[] | select(.state == "alive")] | length'; }
