@@ -13,7 +13,8 @@ struct PeerBuildCommand: AsyncParsableCommand {
         abstract: "Builds container images on a cluster of equal nodes.",
         version: version,
         subcommands: [
-            NodeCommand.self, KeygenCommand.self, BuildCommand.self, ReplayCommand.self, StatusCommand.self,
+            NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
+            ReplayCommand.self, StatusCommand.self,
             ExplainCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self, UncordonCommand.self,
             LeaveCommand.self,
             KeysCommand.self, StoreCommand.self, VersionCommand.self,

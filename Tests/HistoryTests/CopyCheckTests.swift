@@ -72,6 +72,7 @@ struct CopyCheckTests {
     @Test(arguments: [
         HistoryRequest.outlines(known: 7), .entries(["a", "b"]), .pin(reference: "a", true),
         .delete(reference: "a", at: 3), .read(Digest.of([1]), offset: 1, count: 2),
+        .follow(reference: "a", created: 3), .cancel(reference: "a"),
     ])
     func `a request survives its coding`(request: HistoryRequest) throws {
         #expect(try HistoryRequest(decoding: request.encoded()) == request)

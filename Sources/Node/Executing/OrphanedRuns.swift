@@ -19,9 +19,12 @@ struct OrphanedRuns: Sendable {
         logger.info(
             "the home node of a step is gone; the step goes on for a while, as its build may come back",
             metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
-        jobs.start { [graceTime] in
+        jobs.start { [graceTime, logger] in
             _ = try? await withTimeLimit(graceTime) { await run.waitUntilEnded() }
-            run.giveUp(vigil)
+            guard run.giveUp(vigil), !Task.isCancelled else { return }
+            logger.warning(
+                "no build has come back for a step whose home is gone; it is stopped, and a later build runs it anew",
+                metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
         }
     }
 }

@@ -125,8 +125,16 @@ final class SharedRun: Sendable {
         }
     }
 
-    /// No build has come back for the run in time.
-    func giveUp(_ vigil: Int) { carryOut { $0.audience.giveUp(vigil) } }
+    /// No build has come back for the run in time; returns whether that stops it.
+    func giveUp(_ vigil: Int) -> Bool {
+        var isStopped = false
+        carryOut { [isOver = outcome.outcome != nil] state in
+            let effect = state.audience.giveUp(vigil)
+            isStopped = effect == .stop && !isOver
+            return effect
+        }
+        return isStopped
+    }
 
     /// Another node runs the same step by now.
     func overtaken() { carryOut { $0.audience.overtaken() } }

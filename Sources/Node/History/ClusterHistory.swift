@@ -26,8 +26,10 @@ package final class ClusterHistory: BuildHistory {
     /// Blobs of other nodes whose holder is remembered between two parts of a read.
     private static let holdersMax = 256
 
-    private let store: HistoryStore
-    private let peers: HistoryPeers
+    let store: HistoryStore
+    let peers: HistoryPeers
+    /// The builds that this node leads; pending until its client API is there.
+    let ownBuilds = Promise<any RunningBuilds>()
     private let list: ClusterOutlines
     private let copyTurns = Mutex(CopyTurns())
     private let readDocument: DocumentReader
@@ -49,7 +51,7 @@ package final class ClusterHistory: BuildHistory {
     }
 
     /// Answers other nodes.
-    package var server: HistoryServer { HistoryServer(store: store) }
+    package var server: HistoryServer { HistoryServer(store: store, ownBuilds: ownBuilds) }
 
     // MARK: Builds of this node
 

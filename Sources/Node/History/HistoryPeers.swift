@@ -112,6 +112,28 @@ struct HistoryPeers: Sendable {
         guard stored else { throw PeerCallError.ended }
     }
 
+    /// Writes the log of a build that another node leads, until the build has ended; the link's pings limit the wait.
+    func follow(_ reference: String, created: Int64, _ write: RunningBuilds.LogWriter) async throws {
+        let answers = await askAll { _, stream in
+            try await stream.send(HistoryRequest.entries([reference]).encoded())
+            return try await Self.entries(on: stream, atMost: 1)
+        }
+        let home = answers.first { $0.answer.contains { $0.created == created && $0.completed == nil } }
+        guard let home else { throw PeerCallError.ended }
+        let stream = try await dialer.open(.history, to: home.peer)
+        try await withTaskCancellationHandler {
+            defer { stream.reset() }
+            try await stream.send(HistoryRequest.follow(reference: reference, created: created).encoded())
+            while let piece = try await stream.receive() {
+                guard !piece.isEmpty else { return }
+                try await write(piece)
+            }
+            throw PeerCallError.ended
+        } onCancel: {
+            stream.reset()
+        }
+    }
+
     // MARK: Calls
 
     /// The answers of the live nodes that have one, in the order of their coming.

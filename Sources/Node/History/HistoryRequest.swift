@@ -16,6 +16,10 @@ enum HistoryRequest: Hashable, Sendable {
     case delete(reference: String, at: Int64)
     /// Set or take away a pin; a byte says whether there was a record.
     case pin(reference: String, Bool)
+    /// The log of a build that you lead, as it comes; an empty message follows when the build has ended.
+    case follow(reference: String, created: Int64)
+    /// Cancel the build if you lead it; a byte answers.
+    case cancel(reference: String)
 
     /// References in one request.
     static let referencesMax = 64
@@ -48,6 +52,13 @@ enum HistoryRequest: Hashable, Sendable {
             writer.append(UInt8(5))
             writer.append(text: reference)
             writer.append(UInt8(isPinned ? 1 : 0))
+        case .follow(let reference, let created):
+            writer.append(UInt8(80))
+            writer.append(text: reference)
+            writer.append(UInt64(bitPattern: created))
+        case .cancel(let reference):
+            writer.append(UInt8(81))
+            writer.append(text: reference)
         }
         return writer.bytes
     }
@@ -77,6 +88,10 @@ enum HistoryRequest: Hashable, Sendable {
                 references.append(try reader.readText("reference", limit: HistoryEntry.referenceBytesMax))
             }
             self = .entries(references)
+        case 80:
+            let reference = try reader.readText("reference", limit: HistoryEntry.referenceBytesMax)
+            self = .follow(reference: reference, created: Int64(bitPattern: try reader.read(UInt64.self)))
+        case 81: self = .cancel(reference: try reader.readText("reference", limit: HistoryEntry.referenceBytesMax))
         default: throw .invalid(field: "request")
         }
         try reader.finish()

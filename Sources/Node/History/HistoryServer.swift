@@ -11,6 +11,7 @@ package struct HistoryServer: Sendable {
     static let silenceLimit = Duration.seconds(30)
 
     let store: HistoryStore
+    let ownBuilds: Promise<any RunningBuilds>
 
     /// Serves one request.
     ///
@@ -38,8 +39,31 @@ package struct HistoryServer: Sendable {
             try await stream.send([try store.delete(reference, at: time) ? 1 : 0])
         case .pin(let reference, let isPinned):
             try await stream.send([try store.pin(reference, isPinned) ? 1 : 0])
+        case .follow(let reference, let created): try await send(logOf: reference, created: created, on: stream)
+        case .cancel(let reference):
+            try await ownBuilds.outcome?.get().cancel(reference)
+            try await stream.send([1])
         }
         await stream.finish()
+    }
+
+    private func send(logOf reference: String, created: Int64, on stream: any PeerStream) async throws {
+        guard let builds = try ownBuilds.outcome?.get() else { throw PeerCallError.ended }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask {
+                try await builds.follow(reference, created: created) { log in
+                    for start in stride(from: 0, to: log.count, by: HistoryRequest.pieceBytesMax) {
+                        try await stream.send(Array(log[start...].prefix(HistoryRequest.pieceBytesMax)))
+                    }
+                }
+                try await stream.send([])
+                await stream.finish()
+            }
+            // The peer says nothing more: an end or a reset means that its client has left.
+            group.addTask { _ = try await stream.receive() }
+            try await group.next()
+        }
     }
 
     private func send(_ entries: [HistoryEntry], on stream: any PeerStream) async throws {

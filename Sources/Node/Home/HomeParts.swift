@@ -40,10 +40,11 @@ package struct HomeParts: Sendable {
 
     /// Makes the directories of downloads and contexts below the root, if they are not there.
     ///
-    /// `platforms` are those that this node runs steps for.
+    /// `platforms` are those that this node runs steps for. Without `copiesContexts` it gives no other node a copy of a
+    /// client's directory, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: Jobs, platforms: [Platform],
-        givesSecrets: Bool, provenanceFields: OperatorFields, logger: Logger
+        givesSecrets: Bool, copiesContexts: Bool, provenanceFields: OperatorFields, logger: Logger
     ) throws {
         dialer = cluster
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
@@ -60,7 +61,8 @@ package struct HomeParts: Sendable {
         downloads = try HTTPSource(content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads")
         copies = ContextCopies(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
-        local = try LocalSources(root: stores.root + "/contexts", snapshots: snapshots, copies: copies)
+        local = try LocalSources(
+            root: stores.root + "/contexts", snapshots: snapshots, copies: copiesContexts ? copies : nil)
         contents = ContentDigests(snapshots: snapshots, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)

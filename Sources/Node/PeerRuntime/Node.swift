@@ -68,7 +68,7 @@ package final class Node: Sendable {
 
         home = try HomeParts(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.platforms, givesSecrets: givesSecrets,
+            platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), logger: logger)
         builds = OwnBuilds(
             home: home, name: settings.name, entitlements: settings.entitlements,

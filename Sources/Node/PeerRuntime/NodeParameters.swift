@@ -24,6 +24,8 @@ package struct NodeParameters: Sendable {
     package var join: [String]
     /// Whether nodes on this node's links are found by multicast DNS, and find this one.
     package var usesMulticastDNS: Bool
+    /// Whether another node gets a copy of the directories that this node's clients send, for the case that this one dies.
+    package var copiesContexts = true
     package var keys: ClusterKeyRing
     /// How long a retired key still opens, for members that were away.
     package var keyGraceSeconds: UInt64

@@ -9,9 +9,14 @@ struct BuildCommand: AsyncParsableCommand {
 
     @OptionGroup var node: NodeOptions
     @OptionGroup var options: BuildOptions
+    @Flag(
+        name: [.customShort("d"), .long],
+        help: "Prints the build's reference once the node has the files; the client goes on in the background.")
+    var detach = false
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
+        if detach, !BackgroundClient.isThisProcess { return try leaveToBackground() }
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
         let world = BuildPlan.World(
@@ -21,8 +26,19 @@ struct BuildCommand: AsyncParsableCommand {
         request.credentials = try ShownBuild.credentials(environment)
         for remark in plan.remarks where !options.quiet { Terminal.printError("peerbuild: \(remark)") }
         let shown = ShownBuild(
-            node: node, environment: environment, progress: options.quiet ? .quiet : options.progress)
+            node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach)
         try report(try await shown.run(request))
+    }
+
+    private func leaveToBackground() throws {
+        try BackgroundClient.check(options)
+        let reference = try BackgroundClient.start()
+        if !options.quiet {
+            Terminal.printError(
+                "peerbuild: the build goes on while this machine runs its client in the background; "
+                    + "`peerbuild attach \(reference)` shows it")
+        }
+        Terminal.printResult(reference)
     }
 
     private func report(_ outcome: BuildRun.Outcome) throws {

@@ -14,7 +14,12 @@ actor ProgressDisplay {
     }
 
     func show(_ update: ProgressUpdate) { write(printer.text(for: update)) }
-    func finish() { write(printer.end(at: Self.now())) }
+
+    /// Writes the end; nothing is shown after it.
+    func finish() {
+        write(printer.end(at: Self.now()))
+        printer = QuietProgress()
+    }
 
     /// Redraws until its task is cancelled.
     func draw() async {

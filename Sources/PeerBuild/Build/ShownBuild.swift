@@ -7,30 +7,48 @@ struct ShownBuild {
     let environment: [String: String]
     /// Nil for what the environment says.
     let progress: ProgressMode?
+    /// Whether this process goes on in the background once the node has the files.
+    var detaches = false
 
     func run(_ request: BuildRequest) async throws -> BuildRun.Outcome {
-        let embedded = try await embeddedNode()
+        let embedded = detaches ? nil : try await embeddedNode()
         let (addresses, tls) = (try addresses(embedded), node.tls)
-        let mode = progress ?? environment["BUILDKIT_PROGRESS"].flatMap(ProgressMode.init(rawValue:)) ?? .auto
-        let display = ProgressDisplay(
-            mode.printer(isTerminal: Terminal.isInteractive, columns: Terminal.columns), write: Terminal.writeProgress)
-        let build = Task {
-            try await BuildRun.run(request, atAnyOf: addresses, tls: tls) { address, error in
+        let result = await showing(then: { await embedded?.stop() }) { [detaches] display in
+            var request = request
+            if detaches {
+                request.detachment = Detachment { reference in
+                    await display.finish()
+                    BackgroundClient.leave(reference)
+                }
+            }
+            return try await BuildRun.run(request, atAnyOf: addresses, tls: tls) { address, error in
+                let reason = (error as? BuildFailure)?.message ?? "\(error)"
                 Terminal.printError(
-                    "peerbuild: the node at \(address) is gone (\(error)); the build goes on at the next one")
+                    "peerbuild: the node at \(address) is gone (\(reason)); the build goes on at the next one")
             } report: {
                 await display.show($0)
             }
         }
+        return try result.get()
+    }
+
+    /// Draws the progress of `work`, which a signal cancels; `cleanUp` follows before signals end the process again.
+    func showing<Value: Sendable>(
+        then cleanUp: () async -> Void, _ work: @escaping @Sendable (ProgressDisplay) async throws -> Value
+    ) async -> Result<Value, any Error> {
+        let mode = progress ?? environment["BUILDKIT_PROGRESS"].flatMap(ProgressMode.init(rawValue:)) ?? .auto
+        let display = ProgressDisplay(
+            mode.printer(isTerminal: Terminal.isInteractive, columns: Terminal.columns), write: Terminal.writeProgress)
+        let build = Task { try await work(display) }
         let interrupts = Interrupts { build.cancel() }
         let drawing = Task { await display.draw() }
         let result = await build.result
         drawing.cancel()
         await drawing.value
         await display.finish()
-        await embedded?.stop()
+        await cleanUp()
         interrupts.stop()
-        return try result.get()
+        return result
     }
 
     /// With the default address and nobody there: a node in this process.

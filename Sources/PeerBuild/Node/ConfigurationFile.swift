@@ -58,6 +58,7 @@ struct ConfigurationFile {
                         "join": .join, "key-file": .clusterKeyFile, "key-grace": .keyGrace,
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
                         "packet-limit": .packetLimit,
+                        "context-copies": .copiesContexts,
                     ])
             default: unknown([key])
             }

@@ -23,6 +23,7 @@ extension NodeConfiguration {
         if let keyGraceSeconds { parameters.keyGraceSeconds = UInt64(keyGraceSeconds) }
         parameters.join = join
         parameters.usesMulticastDNS = usesMulticastDNS
+        parameters.copiesContexts = copiesContexts
         parameters.clusterName = clusterName
         if let packetLimit { parameters.packetLimit = packetLimit }
         parameters.transferRateMax = rateLimit

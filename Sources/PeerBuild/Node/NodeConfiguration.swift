@@ -30,6 +30,8 @@ struct NodeConfiguration: Sendable, Hashable {
     static let advertiseMax = 3
     /// Whether nodes on this link are found by multicast DNS.
     var usesMulticastDNS = false
+    /// Whether another node gets a copy of the directories that this node's clients send, for the case that this one dies.
+    var copiesContexts = true
     /// Seconds for which a retired cluster key still opens.
     var keyGraceSeconds: Int?
     /// Longest grace: a week.

@@ -47,7 +47,7 @@ final class RunningNode: Sendable {
         do {
             let server = try APIServer(
                 addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
-                logger: logger)
+                running: node.history, logger: logger)
             let running = RunningNode(node: node, server: server)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")

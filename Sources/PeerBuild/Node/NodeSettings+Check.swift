@@ -51,6 +51,7 @@ extension NodeSettings {
             result.provenanceDirectory = text(.provenanceDirectory)
             result.forbidsNewPrivileges = flag(.noNewPrivileges)
             result.usesMulticastDNS = flag(.mdns)
+            if settings.values[.copiesContexts] != nil { result.copiesContexts = flag(.copiesContexts) }
             readNetwork(&result)
             readLimits(&result)
             readLists(&result)

@@ -22,6 +22,7 @@ struct NodeSettings: Sendable {
         case networkMode = "network-mode"
         case networkRange = "network-range"
         case mapBudget = "map-budget"
+        case copiesContexts = "context-copies"
         case packetLimit = "packet-limit"
         case keyGrace = "key-grace"
         case rateLimit = "transfer-rate-limit"

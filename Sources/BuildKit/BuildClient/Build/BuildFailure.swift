@@ -31,8 +31,18 @@ package struct BuildFailure: Error, Sendable, CustomStringConvertible {
         self.isCancelled = isCancelled
     }
 
-    package init(_ error: RPCError) {
-        let status = Google_Rpc_Status(error)
+    /// Nodes name the command; one that ends a build as it stops says only that the call was cancelled.
+    var isCancelledByCommand: Bool { isCancelled && message.contains("`peerbuild cancel`") }
+
+    package init(_ error: RPCError) { self.init(error, Google_Rpc_Status(error)) }
+
+    /// The failure that a build's record has.
+    init(_ status: Google_Rpc_Status) {
+        let code = Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown
+        self.init(RPCError(code: code, message: status.message), status)
+    }
+
+    private init(_ error: RPCError, _ status: Google_Rpc_Status) {
         message = status.message.isEmpty ? error.message : status.message
         // Builds fail with code Unknown; any other one says something of its own.
         if error.code != .unknown { message = "\(error.code): \(message)" }

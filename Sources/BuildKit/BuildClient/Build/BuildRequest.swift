@@ -28,6 +28,8 @@ package struct BuildRequest: Sendable {
     package var compatibilityVersion = 0
     /// No history is kept of it.
     package var isInternal = false
+    /// Set when the user does not wait for the build.
+    package var detachment: Detachment?
 
     package init() {}
 

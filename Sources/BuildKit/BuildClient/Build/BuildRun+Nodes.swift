@@ -1,11 +1,18 @@
+internal import ClientProtocol
+internal import GRPCCore
 internal import Synchronization
 
 extension BuildRun {
-    /// Runs a build at the first of several nodes that answers, and at the next one when that one dies before the result is
-    /// there.
+    /// Between two questions whether a node still answers.
+    private static let checkPeriod = Duration.seconds(5)
+    /// A node that does not answer for so long counts as dead, if there is another one; nodes wait as long for a client.
+    private static let silenceLimit = Duration.seconds(30)
+
+    /// Runs a build at the first of several nodes that answers, and at the next one when that one dies or hangs before the
+    /// result is there.
     ///
-    /// The request is made again as it was: its steps that ran elsewhere are found there, or joined, and the node asks only
-    /// for files that have no copy in the cluster. Nodes take their turns round the list, each until it has died once.
+    /// The request is made again as it was, under the same reference: its steps that ran elsewhere are found there, or joined,
+    /// and the node asks only for files that have no copy in the cluster.
     ///
     /// `lost` hears of each node that died, and how that showed.
     ///
@@ -15,16 +22,34 @@ extension BuildRun {
         lost: @Sendable (NodeAddress, any Error) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
+        let reference = randomID()
+        return try await inTurns(at: addresses, tls: tls, lost: lost) { connection in
+            try await BuildRun(request, on: connection, reference: reference).run(report)
+        }
+    }
+
+    /// Runs `body` at one node after the other round the list, each until it has died once.
+    static func inTurns<Result: Sendable>(
+        at addresses: [NodeAddress], tls: NodeConnection.TLS?, lost: @Sendable (NodeAddress, any Error) -> Void,
+        _ body: @escaping @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
         var rest = addresses
         while true {
             let address = try await NodeConnection.firstListening(rest)
+            rest = Self.turns(after: address, in: rest)
             do {
-                return try await NodeConnection.with(anyOf: [address], tls: tls) { connection in
-                    try await BuildRun(request, on: connection).run(report)
+                return try await NodeConnection.with(anyOf: [address], tls: tls) { [rest] connection in
+                    guard !rest.isEmpty else { return try await body(connection) }
+                    return try await withThrowingTaskGroup(of: Result.self) { group in
+                        defer { group.cancelAll() }
+                        group.addTask { try await body(connection) }
+                        group.addTask { throw try await silence(on: connection, others: rest) }
+                        guard let result = try await group.next() else { throw CancellationError() }
+                        return result
+                    }
                 }
             } catch {
                 try Task.checkCancellation()
-                rest = Self.turns(after: address, in: rest)
                 // A node that lives has said why the build failed.
                 guard !rest.isEmpty, !StandardOutput.hasBegun.load(ordering: .relaxed), await isGone(address, error)
                 else { throw error }
@@ -39,8 +64,27 @@ extension BuildRun {
         return Array(addresses[(index + 1)...] + addresses[..<index])
     }
 
+    /// Returns when the node has stopped answering, as one that hangs or is cut off does, and the work can go on at another.
+    private static func silence(on connection: NodeConnection, others: [NodeAddress]) async throws -> BuildFailure {
+        var options = NodeConnection.options
+        options.timeout = silenceLimit
+        while true {
+            try await Task.sleep(for: checkPeriod)
+            let asked = SuspendingClock.now
+            // A refusal is an answer too.
+            _ = try? await Grpc_Health_V1_Health.Client(wrapping: connection.client).check(.init(), options: options)
+            guard .now - asked >= silenceLimit, !StandardOutput.hasBegun.load(ordering: .relaxed),
+                (try? await NodeConnection.firstListening(others)) != nil
+            else { continue }
+            return BuildFailure(
+                RPCError(code: .unavailable, message: "no answer for \(silenceLimit.components.seconds) s"))
+        }
+    }
+
     private static func isGone(_ address: NodeAddress, _ error: any Error) async -> Bool {
-        if (error as? BuildFailure)?.isConnectionLost == true { return true }
+        if (error as? BuildFailure)?.isConnectionLost == true || error is UnreachableError { return true }
+        // Whatever has become of the node since, nobody wants the build.
+        if (error as? BuildFailure)?.isCancelledByCommand == true { return false }
         do {
             _ = try await NodeConnection.firstListening([address])
             return false

@@ -1,6 +1,7 @@
 internal import ClientProtocol
 internal import Foundation
 internal import GRPCCore
+internal import LLB
 internal import SwiftProtobuf
 
 /// Runs one build on a node in BuildKit's gateway flow, as `buildctl` and `buildx` do.
@@ -26,10 +27,10 @@ package struct BuildRun: Sendable {
     /// Names this build at the node.
     package let reference: String
 
-    package init(_ request: BuildRequest, on connection: NodeConnection) {
+    package init(_ request: BuildRequest, on connection: NodeConnection, reference: String = randomID()) {
         self.request = request
         self.connection = connection
-        reference = Self.randomID()
+        self.reference = reference
     }
 
     /// Runs the build to its end.
@@ -163,6 +164,10 @@ package struct BuildRun: Sendable {
                 Moby_Buildkit_V1_Frontend_PingRequest(), metadata: metadata, options: NodeConnection.options)
             let response = try await connection.bridge.solve(
                 frontendRequest(), metadata: metadata, options: NodeConnection.options)
+            if let detachment = request.detachment {
+                try await read(try Detachment.sources(of: response.result), metadata)
+                await detachment.filesAreRead(by: reference)
+            }
             returned.result = response.result
             outcome = .success(response.result.metadata.mapValues { Array($0) })
         } catch let error as RPCError {
@@ -176,6 +181,20 @@ package struct BuildRun: Sendable {
             return .failure(error)
         }
         return outcome
+    }
+
+    /// Has the node read sources now; it keeps them as long as the build lasts.
+    private func read(_ sources: [Pb_Definition], _ metadata: Metadata) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            for source in sources {
+                group.addTask {
+                    var message = Moby_Buildkit_V1_Frontend_SolveRequest()
+                    (message.definition, message.evaluate) = (source, true)
+                    _ = try await connection.bridge.solve(message, metadata: metadata, options: NodeConnection.options)
+                }
+            }
+            for try await _ in group {}
+        }
     }
 
     private func frontendRequest() -> Moby_Buildkit_V1_Frontend_SolveRequest {

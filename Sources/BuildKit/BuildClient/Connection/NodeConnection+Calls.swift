@@ -74,7 +74,8 @@ extension NodeConnection {
         }
     }
 
-    private func call<Result: Sendable>(_ name: String, _ body: () async throws -> Result) async throws -> Result {
+    /// Makes the call that a command of that name needs, and words its failure.
+    func call<Result: Sendable>(_ name: String, _ body: () async throws -> Result) async throws -> Result {
         do {
             return try await body()
         } catch let error as RPCError {

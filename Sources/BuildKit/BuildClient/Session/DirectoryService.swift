@@ -6,6 +6,7 @@ internal import GRPCCore
 struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
     /// Directories by the name of their source.
     let directories: [String: String]
+    let detachment: Detachment?
 
     func diffCopy(
         request: StreamingServerRequest<Fsutil_Types_Packet>, context: ServerContext
@@ -15,13 +16,16 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
         guard let directory = directories[name] else {
             throw RPCError(code: .notFound, message: "no access allowed to dir \"\(name)\"")
         }
+        let patterns = ["include-patterns", "exclude-patterns", "followpaths"].map(metadata.values)
         let sender = DirectorySender(
-            root: directory, include: metadata.values("include-patterns"),
-            exclude: metadata.values("exclude-patterns"), followPaths: metadata.values("followpaths"),
-            resetsOwner: true)
+            root: directory, include: patterns[0], exclude: patterns[1], followPaths: patterns[2], resetsOwner: true)
+        let check = detachment?.check(of: directory, request: [[name]] + patterns)
         return StreamingServerResponse { writer in
             do {
-                try await sender.run(packets: request.messages) { try await writer.write($0) }
+                try await sender.run(packets: request.messages) { packet in
+                    try check?(packet)
+                    try await writer.write(packet)
+                }
             } catch let error as FileSyncError {
                 throw RPCError(code: .unknown, message: error.description)
             }

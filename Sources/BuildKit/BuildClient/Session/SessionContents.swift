@@ -15,7 +15,9 @@ struct SessionContents {
             "/moby.sshforward.v1.SSH/ForwardAgent",
         ]
         if !request.directories.isEmpty {
-            add(DirectoryService(directories: request.directories), ["/moby.filesync.v1.FileSync/DiffCopy"])
+            add(
+                DirectoryService(directories: request.directories, detachment: request.detachment),
+                ["/moby.filesync.v1.FileSync/DiffCopy"])
         }
         if request.exporters.contains(where: { $0.target != .none }) {
             add(ExportService(exporters: request.exporters), ["/moby.filesync.v1.FileSend/DiffCopy"])

@@ -24,6 +24,8 @@ final class ActiveBuild: Sendable {
     private let state = Mutex(State())
     private let begun = Promise<any BuildHandle>()
     private let returned = Promise<BuildResult>()
+    private let cancellation = Promise<Void>()
+    private let ended = Promise<Void>()
 
     init(reference: String, session: String, inputs: [String: Pb_Definition], hasExporters: Bool) {
         self.reference = reference
@@ -55,6 +57,36 @@ final class ActiveBuild: Sendable {
         state.withLock { $0.hasEnded = true }
         begun.fail(error)
         returned.fail(error)
+        ended.fulfil(())
+    }
+
+    /// Waits until `Control.Solve` has its answer, and the build its record.
+    func waitUntilEnded() async throws { try await ended.value }
+
+    /// Has the build end as cancelled, on the word of somebody else than its client.
+    func cancel() { cancellation.fulfil(()) }
+
+    var isCancelled: Bool { cancellation.outcome != nil }
+
+    /// Runs the build's `work` until `cancel` is called; a build that has succeeded by then stays so.
+    func unlessCancelled<Value: Sendable>(_ work: @escaping @Sendable () async throws -> Value) async throws -> Value {
+        do {
+            return try await withThrowingTaskGroup(of: Value.self) { group in
+                defer { group.cancelAll() }
+                group.addTask(operation: work)
+                group.addTask {
+                    try await self.cancellation.value
+                    await self.handleIfBegun?.abandon(reason: "context canceled")
+                    throw CancellationError()
+                }
+                guard let value = try await group.next() else { throw CancellationError() }
+                return value
+            }
+        } catch  where isCancelled {
+            var error = BuildError("the build was ended with `peerbuild cancel`")
+            error.isCancelled = true
+            throw error
+        }
     }
 
     /// Gives a reference to the client, which names it by its id from then on.

@@ -20,7 +20,7 @@ extension ControlService {
             // Only a build that is known ends its status at once.
             try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
-                try await solve(request, as: build)
+                try await build.unlessCancelled { try await solve(request, as: build) }
             }
             await build.recording?.finish(nil)
             finish(build, with: CancellationError())
@@ -28,7 +28,7 @@ extension ControlService {
         } catch {
             logger.debug("build failed", metadata: ["ref": "\(request.ref)", "error": "\(error)"])
             // Not in the part that ends with the client: a cancelled build has a record too.
-            await build.recording?.finish(error)
+            await build.recording?.finish(error, isInterrupted: shutdown.hasBegun && !build.isCancelled)
             finish(build, with: error)
             throw BuildFailure.rpcError(for: error)
         }

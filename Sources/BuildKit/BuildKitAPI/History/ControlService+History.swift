@@ -1,7 +1,6 @@
 internal import ClientProtocol
 internal import FoundationEssentials
 internal import GRPCCore
-internal import OCI
 internal import Ports
 
 /// The history of the cluster's builds.
@@ -10,8 +9,6 @@ extension ControlService {
     private static let historyPeriod = Duration.seconds(5)
     /// Records that are read at once: what buildx lists.
     private static let recordsAtOnce = 50
-    /// Bytes of a log that are read at once.
-    private static let logPieceBytes = 512 << 10
 
     func listenBuildHistory(
         request: ServerRequest<Moby_Buildkit_V1_BuildHistoryRequest>, context: ServerContext
@@ -127,15 +124,7 @@ extension ControlService {
         guard let entry = await history.entries(of: [reference]).first, !entry.isDeleted, entry.completed != nil,
             let record = HistoryRecord.message(entry)
         else { return false }
-        guard record.hasLogs, let log = Digest(record.logs.digest) else { return true }
-        var reader = StatusLog.Reader()
-        var offset: Int64 = 0
-        while offset < record.logs.size {
-            let piece = try await history.read(log, from: offset, count: Self.logPieceBytes)
-            guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build ends early") }
-            offset += Int64(piece.count)
-            for message in try reader.messages(in: piece) { try await writer.write(message) }
-        }
+        try await StatusLog.replay(record, from: history) { try await writer.write($0) }
         return true
     }
 }

@@ -18,12 +18,15 @@ final class HistoryRecording: Sendable {
     static let partLimit = Duration.seconds(5)
     /// Events that are written at once.
     private static let eventsAtOnce = 1_024
+    /// In the record's `exporterResponse`: the build failed as its home stopped, so its client may go on at another one.
+    static let interruptedKey = "peerbuild.interrupted"
 
     private let build: any BuildHandle
     private let history: any BuildHistory
     private let logger: Logger
     private let started: Moby_Buildkit_V1_BuildHistoryRecord
-    private let created: Int64
+    /// When the build began, in nanoseconds since 1970.
+    let created: Int64
     private let result = Mutex<BuildResult?>(nil)
 
     /// Tells the history that the build runs; nil for probes of clients, and for references that no record can have.
@@ -70,7 +73,7 @@ final class HistoryRecording: Sendable {
     func note(_ result: BuildResult) { self.result.withLock { $0 = result } }
 
     /// Stores the record of the build, which has ended; `error` is why it failed.
-    func finish(_ error: (any Error)?) async {
+    func finish(_ error: (any Error)?, isInterrupted: Bool = false) async {
         let completed = UnixTime.now()
         var draft = Draft(record: started)
         draft.record.completedAt = StatusMessage.timestamp(completed)
@@ -78,6 +81,7 @@ final class HistoryRecording: Sendable {
         for (key, value) in result?.metadata ?? [:] {
             draft.record.exporterResponse[key] = String(decoding: value, as: UTF8.self)
         }
+        draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
         let status = error.map { RecordedError.status(of: $0) }
         await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
         if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }

@@ -1,4 +1,6 @@
 internal import ClientProtocol
+internal import GRPCCore
+internal import OCI
 internal import Ports
 internal import SwiftProtobuf
 
@@ -8,6 +10,8 @@ enum StatusLog {
     static let mediaType = "application/vnd.buildkit.status.v0"
     /// Longest message that is read back; written ones have a little more than their log bytes.
     static let messageBytesMax = 16 << 20
+    /// Bytes of a log that are read at once.
+    private static let pieceBytes = 512 << 10
 
     static func encoded(_ events: [BuildEvent]) throws -> [UInt8] {
         var bytes: [UInt8] = []
@@ -17,6 +21,22 @@ enum StatusLog {
             bytes += content
         }
         return bytes
+    }
+
+    /// Gives `write` the messages of a record's log, from whichever node has it.
+    static func replay(
+        _ record: Moby_Buildkit_V1_BuildHistoryRecord, from history: any BuildHistory,
+        _ write: (Moby_Buildkit_V1_StatusResponse) async throws -> Void
+    ) async throws {
+        guard record.hasLogs, let log = Digest(record.logs.digest) else { return }
+        var reader = Reader()
+        var offset: Int64 = 0
+        while offset < record.logs.size {
+            let piece = try await history.read(log, from: offset, count: pieceBytes)
+            guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build ends early") }
+            offset += Int64(piece.count)
+            for message in try reader.messages(in: piece) { try await write(message) }
+        }
     }
 
     /// Takes the stored bytes in pieces and gives the messages that are complete.

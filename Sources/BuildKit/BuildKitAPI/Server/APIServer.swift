@@ -28,10 +28,11 @@ package final class APIServer: Sendable {
 
     /// Binds and listens on every address; clients may connect from now on and are answered once `run` is called.
     ///
-    /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode.
+    /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode. Without `running` clients can
+    /// attach to the builds of this server only.
     package init(
         addresses: [APIAddress], tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
-        history: any BuildHistory, cluster: any ClusterView, logger: Logger
+        history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil, logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []
@@ -57,7 +58,9 @@ package final class APIServer: Sendable {
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(),
             ClusterService(cluster: cluster),
+            BuildsService(history: history, running: running ?? builds, shutdown: shutdown),
         ]
+        running?.include(builds)
         self.builds = builds
         self.shutdown = shutdown
         self.servers = transports.map { GRPCServer(transport: $0, services: services) }

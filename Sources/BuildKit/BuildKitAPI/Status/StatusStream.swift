@@ -14,6 +14,13 @@ enum StatusStream {
     static func write(
         _ events: AsyncStream<BuildEvent>, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws {
+        try await write(events) { batch in
+            for message in StatusBatch.messages(of: batch) { try await writer.write(message) }
+        }
+    }
+
+    /// Gives the events to `send` in batches, and at last the ends of vertices that have none.
+    static func write(_ events: AsyncStream<BuildEvent>, send: ([BuildEvent]) async throws -> Void) async throws {
         let queue = Handoff<BuildEvent>(capacity: waitingMax)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
@@ -23,12 +30,12 @@ enum StatusStream {
             var open = OpenVertices()
             while let events = try await queue.takeAll() {
                 for event in events { open.note(event) }
-                for message in StatusBatch.messages(of: events) { try await writer.write(message) }
+                try await send(events)
                 try await Task.sleep(for: batching)
             }
             // Clients show a vertex without an end as running for ever.
             let ends = open.cancelled(at: Int64(Date().timeIntervalSince1970 * 1e9))
-            for message in StatusBatch.messages(of: ends) { try await writer.write(message) }
+            try await send(ends)
             try await group.waitForAll()
         }
     }

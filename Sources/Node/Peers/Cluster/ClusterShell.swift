@@ -270,8 +270,9 @@ package actor ClusterShell: PeerDialer {
         guard let member = view.withLock({ $0.members[peer] }), member.isUp else {
             throw PeerCallError.unknownPeer(peer)
         }
-        return try await links.open(
-            service.rawValue, to: member.address, expecting: peer, priority: priority)
+        return try await openUnlessCancelled { [links] in
+            try await links.open(service.rawValue, to: member.address, expecting: peer, priority: priority)
+        }
     }
 
     package nonisolated func name(of peer: PeerID) -> String {

@@ -1,0 +1,50 @@
+internal import ArgumentParser
+internal import BuildClient
+internal import Foundation
+
+/// `peerbuild attach`.
+struct AttachCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "attach", abstract: "Shows a build of any node from its beginning, and ends as it does.")
+
+    @OptionGroup var node: NodeOptions
+    @Option(help: "auto, tty, plain, quiet or rawjson.") var progress: ProgressMode?
+    @Argument(help: "Reference of the build.") var build: String
+
+    func run() async throws {
+        let environment = ProcessInfo.processInfo.environment
+        let (addresses, tls) = (try node.choice(environment: environment).addresses, node.tls)
+        let shown = ShownBuild(node: node, environment: environment, progress: progress)
+        let result = await shown.showing(then: {}) { [build] display in
+            do {
+                return try await AttachedBuild(reference: build).follow(atAnyOf: addresses, tls: tls) {
+                    Terminal.printError("peerbuild: \($0)")
+                } report: {
+                    await display.show($0)
+                }
+            } catch  where Task.isCancelled {
+                throw CancellationError()
+            }
+        }
+        do {
+            for image in try result.get() { Terminal.printResult(image) }
+        } catch is CancellationError {
+            Terminal.printError("peerbuild: the build goes on; `peerbuild cancel \(build)` ends it")
+            throw ExitCode(ExitStatus.cancelled)
+        }
+    }
+}
+
+/// `peerbuild cancel`.
+struct CancelCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "cancel", abstract: "Cancels a build of any node and any client.")
+
+    @OptionGroup var node: NodeOptions
+    @Argument(help: "Reference of the build.") var build: String
+
+    func run() async throws {
+        try await node.withNode { [build] in try await AttachedBuild(reference: build).cancel(on: $0) }
+        Terminal.printError("peerbuild: build \(build) is cancelled")
+    }
+}
