@@ -23,8 +23,15 @@ extension BuildRun {
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
         let reference = randomID()
-        return try await inTurns(at: addresses, tls: tls, lost: lost) { connection in
-            try await BuildRun(request, on: connection, reference: reference).run(report)
+        do {
+            return try await inTurns(at: addresses, tls: tls, lost: lost) { connection in
+                try await BuildRun(request, on: connection, reference: reference).run(report)
+            }
+        } catch var failure as BuildFailure where failure.isConnectionLost {
+            failure.message +=
+                "; give the command again with a live node in --addr, which reuses the steps of the other nodes"
+            if addresses.count == 1 { failure.message += ". With several addresses a build goes on by itself" }
+            throw failure
         }
     }
 
