@@ -28,13 +28,15 @@ struct HarnessFailure: Error, CustomStringConvertible {
 func eventually<T>(
     _ what: String, within seconds: Double = 60, state: () async -> String = { "" }, _ answer: () async throws -> T?
 ) async throws -> T {
-    let deadline = ContinuousClock.now + .seconds(seconds)
+    let start = ContinuousClock.now
+    let deadline = start + .seconds(seconds)
     while true {
         if let value = try await answer() { return value }
         guard ContinuousClock.now < deadline else {
             throw HarnessFailure("\(what): not within \(seconds) s. \(await state())")
         }
-        try await Task.sleep(for: .milliseconds(25))
+        // Most questions start a process: long waits ask less often, and end a fortieth later at most.
+        try await Task.sleep(for: max(.milliseconds(25), start.duration(to: .now) / 40))
     }
 }
 
