@@ -7,6 +7,8 @@ import Ports
 import SwiftProtobuf
 import Testing
 
+@testable import BuildKitAPI
+
 @Suite(.timeLimit(.minutes(1)))
 struct GatewayFlowTests {
     private static func definition(_ text: String = "op") -> Pb_Definition {
@@ -31,6 +33,18 @@ struct GatewayFlowTests {
             _ = try await harness.bridge.return(.with { $0.result = answer.result }, metadata: Harness.metadata("b1"))
             _ = try await solved
         }
+    }
+
+    /// Clients of BuildKit v0.32 take messages of 16 MiB, and buildx has every graph sent to it.
+    @Test(arguments: [(megabytes: 7, areSent: true), (megabytes: 9, areSent: false)])
+    func `graphs that are too long for a client together stay at the node`(megabytes: Int, areSent: Bool) throws {
+        let graph = Pb_Definition.with { $0.def = [Data(count: megabytes << 20)] }
+        let platforms = ["one", "two"].map { ($0, BuildReference(id: $0, definition: graph)) }
+        let response = try ResultMessage.response(
+            BuildResult(references: .platforms(Dictionary(uniqueKeysWithValues: platforms))),
+            to: .with { ($0.allowResultReturn, $0.allowResultArrayRef) = (true, true) })
+        let sent = response.result.refs.refs.values.map { "\($0.id) \($0.hasDef)" }.sorted()
+        #expect(sent == ["one \(areSent)", "two \(areSent)"])
     }
 
     @Test func `gateway calls that arrive before Solve wait for it, and the returned result is finished`() async throws

@@ -46,6 +46,19 @@ import Testing
         }
     }
 
+    /// As `docker buildx imagetools create` 0.34.1 gives a cache another tag; buildkitd v0.32 finds nothing there.
+    @Test func `a cache is found in an index around its manifest`() async throws {
+        try await withRegistry { host, client in
+            let (writer, reader) = try stores(client, "\(host)/cache:branch")
+            let written = try #require(try await ExchangedCache().exchange(writer, reader)["cache.manifest"])
+            let index = ImageIndex(manifests: [try JSONDecoder().decode(Descriptor.self, from: Data(written.utf8))])
+            try await client.repository(of: Reference(parsing: "\(host)/cache"), credentials: SessionCredentials(nil))
+                .putManifest([UInt8](JSONEncoder().encode(index)), mediaType: MediaType.ociIndex, as: "main")
+            let found = try await stores(client, "\(host)/cache:main").reader.caches()
+            #expect(found.map(\.config.records) == [ExchangedCache().config.records])
+        }
+    }
+
     @Test func `an empty cache writes nothing, and a missing one is an error`() async throws {
         try await withRegistry { host, client in
             let (writer, reader) = try stores(client, "\(host)/empty:cache")

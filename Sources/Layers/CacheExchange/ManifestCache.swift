@@ -27,28 +27,24 @@ struct ManifestCache: CacheReader {
         try await blobs.read(descriptor, piece)
     }
 
+    /// The caches at and below the root: manifests of caches, and those that the configs of images carry.
+    ///
+    /// `docker buildx imagetools create` (0.34) puts an index around the manifest of a cache that it gives another tag.
     func caches() async throws -> [FoundCache] {
         let root = try await self.root()
-        let bytes = try await document(root, bytesMax: Self.documentBytesMax)
-        let manifest = try CacheManifest(json: bytes, place: name)
-        guard let config = manifest.config else { return try await inlineCaches(root, bytes) }
-        return [
-            FoundCache(
-                config: try CacheConfig(json: try await document(config, bytesMax: CacheConfig.bytesMax)),
-                blobs: Dictionary(manifest.blobs.map { ($0.digest, $0) }) { first, _ in first })
-        ]
-    }
-
-    // MARK: Caches in images
-
-    /// The caches that the configs of the images below `root` carry.
-    private func inlineCaches(_ root: Descriptor, _ bytes: [UInt8]) async throws -> [FoundCache] {
         var seen: Set<Digest> = [root.digest]
-        var waiting = [bytes]
+        var waiting = [try await document(root, bytesMax: Self.documentBytesMax)]
         var found: [FoundCache] = []
         while let next = waiting.popLast() {
             let manifest = try CacheManifest(json: next, place: name)
-            if manifest.images.isEmpty, let cache = try await inlineCache(next) { found.append(cache) }
+            if let config = manifest.config {
+                found.append(
+                    FoundCache(
+                        config: try CacheConfig(json: try await document(config, bytesMax: CacheConfig.bytesMax)),
+                        blobs: Dictionary(manifest.blobs.map { ($0.digest, $0) }) { first, _ in first }))
+            } else if manifest.images.isEmpty, let cache = try await inlineCache(next) {
+                found.append(cache)
+            }
             for image in manifest.images where seen.insert(image.digest).inserted {
                 guard seen.count <= Self.documentsMax else {
                     throw CacheStoreError.malformed("it has more than \(Self.documentsMax) images", place: name)

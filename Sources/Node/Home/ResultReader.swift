@@ -15,8 +15,10 @@ struct ResultReader: Sendable {
 
     let snapshots: SnapshotStore
 
+    /// The bytes of a regular file; the error for more than `bytesMax` of them ends with `remedy`.
     func readFile(
-        _ path: String, range: Range<Int64>?, bytesMax: Int64 = fileBytesMax, of chain: LayerChain
+        _ path: String, range: Range<Int64>?, bytesMax: Int64 = fileBytesMax, remedy: String = "read it in ranges",
+        of chain: LayerChain
     ) throws -> [UInt8] {
         let resolved = try resolve(path, verb: "open", in: chain)
         guard case .file(let size, _) = resolved.node.kind else {
@@ -26,7 +28,7 @@ struct ResultReader: Sendable {
         let start = max(0, min(length, range?.lowerBound ?? 0))
         let end = max(start, min(length, range?.upperBound ?? length))
         guard end - start <= bytesMax else {
-            throw BuildError("read \(path): \(end - start) bytes, at most \(bytesMax) are read at once")
+            throw BuildError("read \(path): \(end - start) bytes, at most \(bytesMax) are read at once; \(remedy)")
         }
         guard end > start else { return [] }
         let view = try snapshots.view(of: chain)

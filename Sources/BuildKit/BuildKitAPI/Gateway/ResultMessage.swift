@@ -8,11 +8,18 @@ internal import SwiftProtobuf
 /// Results as they go to the client and come back from it.
 enum ResultMessage {
     /// The answer to a gateway `Solve`, in the form that the client asked for.
+    ///
+    /// Definitions that make it longer than clients take are left out. A client needs them only to build on the result, and
+    /// BuildKit's client package (v0.32) then says that they are missing.
     static func response(
         _ result: BuildResult, to request: Moby_Buildkit_V1_Frontend_SolveRequest
     ) throws(RPCError) -> Moby_Buildkit_V1_Frontend_SolveResponse {
         if request.allowResultReturn {
-            return .with { $0.result = message(result, usesArrays: request.allowResultArrayRef) }
+            var response = Moby_Buildkit_V1_Frontend_SolveResponse()
+            response.result = message(result, usesArrays: request.allowResultArrayRef)
+            let bytes: [UInt8]? = try? response.serializedBytes()
+            if (bytes?.count ?? .max) > APIServer.messageBytesMax { removeDefinitions(from: &response.result) }
+            return response
         }
         switch result.references {
         case .none: return .init()
@@ -58,6 +65,14 @@ enum ResultMessage {
                     ? .refs(.with { $0.refs = references.mapValues(self.message) })
                     : .refsDeprecated(.with { $0.refs = references.mapValues(\.id) })
             }
+        }
+    }
+
+    private static func removeDefinitions(from result: inout Moby_Buildkit_V1_Frontend_Result) {
+        switch result.result {
+        case .ref: result.ref.clearDef()
+        case .refs: for platform in result.refs.refs.keys { result.refs.refs[platform]?.clearDef() }
+        case .refDeprecated, .refsDeprecated, nil: break
         }
     }
 

@@ -61,9 +61,7 @@ struct StatementReader: Sendable {
                 throw BuildError("frontend may not set provenance attestations")
             }
             guard !attestation.path.isEmpty else { throw BuildError("attestation does not have set path") }
-            let bytes = try await build.reading(reference) { reader, chain in
-                try reader.readFile(attestation.path, range: nil, bytesMax: Self.fileBytesMax, of: chain)
-            }
+            let bytes = try await build.reading(reference) { try Self.file(attestation.path, $0, $1) }
             return [try draft(attestation, attestation.path, bytes)]
         case .tree(let reference):
             return try await build.reading(reference) { try bundle(attestation, $0, $1) }
@@ -82,8 +80,7 @@ struct StatementReader: Sendable {
         }
         return try files.map { file in
             let path = (directory.hasSuffix("/") ? directory : directory + "/") + file.path
-            let text = try reader.readFile(path, range: nil, bytesMax: Self.fileBytesMax, of: chain)
-            let statement = try InTotoStatement(text, path: path)
+            let statement = try InTotoStatement(Self.file(path, reader, chain), path: path)
             guard bundle.predicateType.isEmpty || statement.predicateType == bundle.predicateType else {
                 throw BuildError(
                     "bundle entry \(statement.predicateType) does not match required predicate type "
@@ -97,6 +94,12 @@ struct StatementReader: Sendable {
             attestation.subjects = statement.subjects
             return try draft(attestation, path, statement.predicate)
         }
+    }
+
+    private static func file(_ path: String, _ reader: ResultReader, _ chain: LayerChain) throws -> [UInt8] {
+        try reader.readFile(
+            path, range: nil, bytesMax: fileBytesMax,
+            remedy: "let the scanner or frontend write a smaller attestation, or build with --sbom=false", of: chain)
     }
 
     private func draft(_ attestation: Attestation, _ path: String, _ text: [UInt8]) throws -> StatementDraft {
