@@ -124,6 +124,14 @@ internal import Testing
         #expect(request.directories.isEmpty)
     }
 
+    @Test func `a secret in a pipe is read once for all steps`() throws {
+        let pipe = Pipe()
+        try pipe.fileHandleForWriting.write(contentsOf: Data([1, 2, 3]))
+        try pipe.fileHandleForWriting.close()
+        let flags = ["--secret", "id=a,src=/dev/fd/\(pipe.fileHandleForReading.fileDescriptor)", "/tmp"]
+        #expect(try withExtendedLifetime(pipe) { try Self.plan(flags) }.request.secrets == ["a": .content([1, 2, 3])])
+    }
+
     @Test func `secrets come from files and variables`() throws {
         let flags = ["--secret", "id=a,env=X", "--secret", "id=b,src=/etc/hostname", "--secret", "id=V", "/tmp"]
         let secrets = try Self.plan(flags, environment: ["V": "1"]).request.secrets

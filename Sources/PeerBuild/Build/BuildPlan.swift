@@ -192,13 +192,22 @@ struct BuildPlan {
         if let name = fields["env"] ?? (fields["type"] == "env" ? file ?? id : nil) {
             request.secrets[id] = .environment(name)
         } else if let file {
-            guard FileManager.default.isReadableFile(atPath: file) else {
+            guard let secret = try? Self.secret(in: file) else {
                 throw BuildPlanError("--secret \(text): \(file) can't be read")
             }
-            request.secrets[id] = .file(file)
+            request.secrets[id] = secret
         } else {
             request.secrets[id] = world.environment[id] == nil ? .file(id) : .environment(id)
         }
+    }
+
+    /// A regular file is read when a step asks for it; anything else, such as the pipe of `<(command)`, is read now.
+    private static func secret(in path: String) throws -> BuildRequest.SecretSource {
+        let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
+        defer { try? file.close() }
+        var status = stat()
+        if fstat(file.fileDescriptor, &status) == 0, status.st_mode & S_IFMT == S_IFREG { return .file(path) }
+        return .content([UInt8](try file.read(upToCount: BuildRequest.SecretSource.bytesMax + 1) ?? Data()))
     }
 
     private mutating func addAgent(_ text: String, _ world: World) throws {

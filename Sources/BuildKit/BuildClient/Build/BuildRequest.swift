@@ -90,5 +90,10 @@ package struct BuildRequest: Sendable {
     package enum SecretSource: Sendable, Hashable {
         case file(String)
         case environment(String)
+        /// Bytes that were read already: a pipe gives them once, and every step may ask.
+        case content([UInt8])
+
+        /// The size of a secret at most, as in BuildKit.
+        package static let bytesMax = 500 * 1_024
     }
 }

@@ -24,7 +24,12 @@ package final class Detachment: Sendable {
     static func sources(of result: Moby_Buildkit_V1_Frontend_Result) throws -> [Pb_Definition] {
         let attested = result.attestations.values.flatMap { $0.attestation.map(\.ref) }
         var sources: [String: Pb_Definition] = [:]
-        for graph in ([result.ref] + result.refs.refs.values + attested).map(\.def) {
+        let references = [result.ref] + result.refs.refs.values + attested
+        guard references.allSatisfy({ $0.id.isEmpty || $0.hasDef }) else {
+            throw RPCError(
+                code: .unknown, message: "the build's graph is too large to find its files in it; leave out --detach")
+        }
+        for graph in references.map(\.def) {
             for bytes in graph.def {
                 let identifier = try Pb_Op(serializedBytes: bytes).source.identifier
                 guard identifier.hasPrefix("local://") || identifier.hasPrefix("oci-layout://") else { continue }

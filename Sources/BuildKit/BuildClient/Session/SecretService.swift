@@ -4,8 +4,7 @@ internal import GRPCCore
 
 /// Hands the build's secrets to the node that needs them (`Secrets.GetSecret`).
 struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
-    /// BuildKit's limit for one secret.
-    static let bytesMax = 500 * 1_024
+    private static let bytesMax = BuildRequest.SecretSource.bytesMax
 
     let secrets: [String: BuildRequest.SecretSource]
 
@@ -18,7 +17,7 @@ struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
         guard data.count <= Self.bytesMax else {
             throw RPCError(
                 code: .invalidArgument,
-                message: "secret \(request.id) has \(data.count) bytes, more than \(Self.bytesMax)")
+                message: "secret \(request.id) has more than \(Self.bytesMax) bytes")
         }
         var response = Moby_Buildkit_Secrets_V1_GetSecretResponse()
         response.data = data
@@ -28,6 +27,7 @@ struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
     private static func read(_ source: BuildRequest.SecretSource) -> Data? {
         switch source {
         case .file(let path): FileManager.default.contents(atPath: path)
+        case .content(let bytes): Data(bytes)
         case .environment(let name): ProcessInfo.processInfo.environment[name].map { Data($0.utf8) }
         }
     }
