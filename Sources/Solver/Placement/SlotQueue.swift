@@ -1,0 +1,255 @@
+package import ClusterModel
+
+/// Decides which waiting step of a node starts next.
+///
+/// - **Order.** The higher priority goes first, then the build with fewer running steps. Equal builds take turns, and
+///   within a round work of peers goes first. The steps of one build start in the order in which they came.
+/// - **Spare slots.** A running step cannot give its slot back. So a small build gets a spare slot while a big one has more
+///   slots than it, and any build gets one while a less urgent one runs. A step that stays long in a spare slot takes over
+///   the next slot that becomes free.
+/// - **Memory.** A step starts only if the memory that it needed before fits beside that of the running steps. Others pass
+///   it meanwhile only as far as they leave room for it. Nobody passes a step that has to run alone.
+///
+/// Whenever nothing runs and something waits, a step starts.
+package struct SlotQueue: Sendable {
+    /// The caller's number for one request; no two that wait or run have the same.
+    package typealias Ticket = Int
+
+    package enum Event: Sendable {
+        case requested(Ticket, SlotRequest)
+        /// The step has ended, or waits no longer: it was cancelled or taken back. An unknown ticket is ignored.
+        case left(Ticket)
+        /// A step of this coarse name held so many bytes at once.
+        case measured(name: String, peakBytes: Int64)
+        /// All steps together may have so many bytes from now on; nil, as at first, when nobody knows.
+        case memoryChanged(bytes: Int64?)
+        /// The time of `wakeAt` has come.
+        case woke
+    }
+
+    package enum Effect: Hashable, Sendable {
+        /// The step starts, and has its slot until it has `left`.
+        case grant(Ticket, isSpare: Bool)
+        /// The queue is full; the ticket is forgotten.
+        case refuse(Ticket)
+    }
+
+    /// Steps that wait at a node: several times as many as one home gives out, so that not all nodes can be full.
+    package static let waitingMaxDefault = 4_096
+    /// A step that has run this long is likely to go on, and makes its build a big one.
+    package static let longStep = Duration.seconds(3)
+    /// A build whose steps have had this much time is a big one.
+    static let bigUse = Duration.seconds(10)
+    /// A build is small until its steps have had this much time; after that only beside one that has had `bigFactor`
+    /// times as much.
+    static let smallUse = Duration.seconds(60)
+    static let bigFactor = 4
+    /// Between two looks at whether a build has become big.
+    static let wakePeriod = Duration.seconds(1)
+    /// The time of a build without steps is remembered at least this long: its next step may be on its way.
+    static let accountLife = Duration.seconds(60)
+
+    private struct Running: Sendable {
+        var request: SlotRequest
+        var since: MonotonicInstant
+        var isSpare: Bool
+        /// Whether it started before a step that was ahead of it and waited for memory.
+        var hasPassed: Bool
+    }
+
+    package let slots: Int
+    package let spareSlots: Int
+    package let waitingMax: Int
+    /// The time at which a step may start though nothing else happens; the caller sends `woke` then.
+    package private(set) var wakeAt: MonotonicInstant?
+
+    private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
+    private var running: [Ticket: Running] = [:]
+    private var accounts: [BuildID: SlotAccount] = [:]
+    /// Builds with waiting steps.
+    private var line: Set<BuildID> = []
+    private var sparesTaken = 0
+    private var arrivals = 0
+    private var round = 0
+    private var sweptAt: MonotonicInstant?
+    private var memoryBytes: Int64?
+    private var estimates = MemoryEstimates()
+
+    /// At most `slots + spareSlots` steps run at once, and at most `waitingMax` wait.
+    package init(slots: Int, spareSlots: Int = 0, waitingMax: Int = waitingMaxDefault) {
+        precondition(slots > 0 && spareSlots >= 0, "a queue with \(slots) slots and \(spareSlots) spare ones")
+        self.slots = slots
+        self.spareSlots = spareSlots
+        self.waitingMax = waitingMax
+    }
+
+    /// The spare slots of a node unless its operator says otherwise: enough for the fair share of a second build.
+    package static func spareSlots(beside slots: Int) -> Int { (slots + 1) / 2 }
+
+    /// Steps that run, those in spare slots included.
+    package var runningCount: Int { running.count }
+    package var waitingCount: Int { waiting.count }
+
+    /// Takes what happened and returns the steps that start now, in order.
+    package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
+        switch event {
+        case .requested(let ticket, let request):
+            // A step that runs once more has had its place already.
+            guard waiting.count < waitingMax || request.isAlone else { return [.refuse(ticket)] }
+            enqueue(ticket, request, at: now)
+        case .left(let ticket): remove(ticket, at: now)
+        case .measured(let name, let peak): estimates.record(name, peak: peak)
+        case .memoryChanged(let bytes): memoryBytes = bytes
+        case .woke: break
+        }
+        var effects: [Effect] = []
+        while let effect = startNext(at: now) { effects.append(effect) }
+        let mayLend = sparesTaken < spareSlots && line.contains { (accounts[$0]?.running ?? 0) < running.count }
+        wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakePeriod : nil
+        return effects
+    }
+
+    /// The reason for which a step waits; nil when it does not wait.
+    package func wait(of ticket: Ticket) -> SlotWait? {
+        guard let request = waiting[ticket]?.request else { return nil }
+        if isAtLimit(request), let steps = request.stepsMax { return .limit(steps: steps) }
+        if request.isAlone { return .emptyNode }
+        if running.values.contains(where: \.request.isAlone) { return .otherStep }
+        if !fits(request, beside: running.values) { return .memory(bytes: estimates.expected(request)) }
+        return hasFreeSlot ? .otherStep : .slot
+    }
+
+    // MARK: Coming and going
+
+    private mutating func enqueue(_ ticket: Ticket, _ request: SlotRequest, at now: MonotonicInstant) {
+        precondition(waiting[ticket] == nil && running[ticket] == nil, "ticket \(ticket) was requested twice")
+        forgetIdleBuilds(at: now)
+        arrivals += 1
+        waiting[ticket] = (request, arrivals)
+        var account = accounts.removeValue(forKey: request.build) ?? SlotAccount(at: now)
+        if line.insert(request.build).inserted { account.turn = round + 1 }
+        // A step that a more urgent build shares has that build's priority.
+        let last = account.waiting.lastIndex { other in
+            guard let other = waiting[other]?.request else { return true }
+            return (other.priority, other.isAlone ? 1 : 0) >= (request.priority, request.isAlone ? 1 : 0)
+        }
+        account.waiting.insert(ticket, at: last.map { $0 + 1 } ?? 0)
+        accounts[request.build] = account
+    }
+
+    private mutating func remove(_ ticket: Ticket, at now: MonotonicInstant) {
+        if let build = waiting.removeValue(forKey: ticket)?.request.build {
+            if let index = accounts[build]?.waiting.firstIndex(of: ticket) {
+                accounts[build]?.waiting.remove(at: index)
+            }
+            if accounts[build]?.waiting.isEmpty == true { line.remove(build) }
+        } else if let step = running.removeValue(forKey: ticket) {
+            accounts[step.request.build]?.add(running: -1, at: now)
+            if step.isSpare { sparesTaken -= 1 } else { takeOverSlot(at: now) }
+        }
+    }
+
+    /// Moves the oldest long step from a spare slot to the one that has become free.
+    private mutating func takeOverSlot(at now: MonotonicInstant) {
+        guard sparesTaken > 0 else { return }
+        let long = running.filter { $0.value.isSpare && now - $0.value.since >= Self.longStep }
+        guard let oldest = long.min(by: { ($0.value.since, $0.key) < ($1.value.since, $1.key) }) else { return }
+        running[oldest.key]?.isSpare = false
+        sparesTaken -= 1
+    }
+
+    private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
+        if let sweptAt, now - sweptAt < Self.accountLife { return }
+        sweptAt = now
+        accounts = accounts.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.accountLife }
+    }
+
+    // MARK: The next step
+
+    private var hasFreeSlot: Bool { running.count - sparesTaken < slots }
+
+    private mutating func startNext(at now: MonotonicInstant) -> Effect? {
+        guard !line.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
+        guard !running.values.contains(where: \.request.isAlone) else { return nil }
+        var blocked: SlotRequest?
+        for (ticket, request) in candidates(at: now) {
+            guard running.isEmpty || (!request.isAlone && fits(request, beside: running.values)) else {
+                if request.isAlone { return nil }
+                blocked = blocked ?? request
+                continue
+            }
+            if let blocked {
+                let passing = running.values.filter(\.hasPassed)
+                guard fits(blocked, beside: passing, and: estimates.expected(request)) else { continue }
+            }
+            return start(ticket, request, hasPassed: blocked != nil, at: now)
+        }
+        return nil
+    }
+
+    private mutating func start(
+        _ ticket: Ticket, _ request: SlotRequest, hasPassed: Bool, at now: MonotonicInstant
+    ) -> Effect {
+        let isSpare = !hasFreeSlot
+        remove(ticket, at: now)
+        running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasPassed: hasPassed)
+        if isSpare { sparesTaken += 1 }
+        round = max(round, accounts[request.build]?.turn ?? 0)
+        accounts[request.build]?.turn = round + 1
+        accounts[request.build]?.add(running: 1, at: now)
+        return .grant(ticket, isSpare: isSpare)
+    }
+
+    /// The first waiting step of each build for which there is a slot, in the order of their claims to it.
+    private func candidates(at now: MonotonicInstant) -> [(ticket: Ticket, request: SlotRequest)] {
+        let lenders = hasFreeSlot ? nil : self.lenders(at: now)
+        var found: [(ticket: Ticket, request: SlotRequest, rank: (Int, Int, Int, Int, Int))] = []
+        for build in line {
+            guard let account = accounts[build], let ticket = account.waiting.first,
+                let (request, arrival) = waiting[ticket], !isAtLimit(request)
+            else { continue }
+            if let lenders, !lenders.contains(where: { $0.yields(to: request, of: account, at: now) }) { continue }
+            let rank = (-request.priority.rawValue, account.running, account.turn, request.isFromPeer ? 0 : 1, arrival)
+            found.append((ticket, request, rank))
+        }
+        // No two have the same arrival: the order of the set does not show.
+        return found.sorted { $0.rank < $1.rank }.map { ($0.ticket, $0.request) }
+    }
+
+    private func isAtLimit(_ request: SlotRequest) -> Bool {
+        request.stepsMax.map { (accounts[request.build]?.running ?? 0) >= max(1, $0) } ?? false
+    }
+
+    /// Whether the memory of the request, of these steps and `more` bytes is there at once.
+    private func fits(_ request: SlotRequest, beside steps: some Sequence<Running>, and more: Int64 = 0) -> Bool {
+        guard let memoryBytes else { return true }
+        return steps.reduce(estimates.expected(request) + more) { $0 + estimates.expected($1.request) } <= memoryBytes
+    }
+
+    // MARK: Spare slots
+
+    /// A running step, for whose slot another build may get a spare one.
+    private struct Lender {
+        var priority: BuildPriority
+        /// The running steps of its build and their time so far; nil unless the build is big.
+        var big: (running: Int, used: Duration)?
+
+        func yields(to request: SlotRequest, of account: SlotAccount, at now: MonotonicInstant) -> Bool {
+            guard request.priority == priority else { return request.priority > priority }
+            guard let big, big.running > account.running else { return false }
+            let used = account.used(at: now)
+            return used < SlotQueue.smallUse || used * SlotQueue.bigFactor <= big.used
+        }
+    }
+
+    /// A build is big when it could fill the node by itself, has a long step, or has had much time.
+    private func lenders(at now: MonotonicInstant) -> [Lender] {
+        running.values.compactMap { step in
+            guard !step.isSpare, let account = accounts[step.request.build] else { return nil }
+            let used = account.used(at: now)
+            let isWide = account.running + account.waiting.count >= max(2, slots)
+            let isBig = isWide || now - step.since >= Self.longStep || used >= Self.bigUse
+            return Lender(priority: step.request.priority, big: isBig ? (account.running, used) : nil)
+        }
+    }
+}

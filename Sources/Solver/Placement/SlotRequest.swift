@@ -1,0 +1,51 @@
+/// How urgent a build is: its steps go before all waiting steps of less urgent builds.
+package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
+    case low = -1
+    case normal = 0
+    case high = 1
+
+    package static func < (left: BuildPriority, right: BuildPriority) -> Bool { left.rawValue < right.rawValue }
+}
+
+/// A step that wants a slot, with everything that its place in line depends on.
+package struct SlotRequest: Hashable, Sendable {
+    package var build: BuildID
+    /// Whether a peer sent the step. It then goes first among equals: finishing beats starting.
+    package var isFromPeer: Bool
+    package var priority: BuildPriority
+    /// The step waits while this many steps of its build run; nil for no limit.
+    package var stepsMax: Int?
+    /// The step's coarse name (`RunTimeEstimates.coarse`), by which its memory is learned.
+    package var name: String
+    /// The step's own limit of memory: it cannot need more. Nil for none.
+    package var memoryBytesMax: Int64?
+    /// Whether no other step may run beside it.
+    package var isAlone: Bool
+
+    package init(
+        build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
+        name: String = "", memoryBytesMax: Int64? = nil, isAlone: Bool = false
+    ) {
+        self.build = build
+        self.isFromPeer = isFromPeer
+        self.priority = priority
+        self.stepsMax = stepsMax
+        self.name = name
+        self.memoryBytesMax = memoryBytesMax
+        self.isAlone = isAlone
+    }
+}
+
+/// The reason for which a step has no slot yet.
+package enum SlotWait: Hashable, Sendable {
+    /// All slots are taken.
+    case slot
+    /// Its build runs as many steps as it may.
+    case limit(steps: Int)
+    /// It is expected to need `bytes`, and they are not there beside the running steps.
+    case memory(bytes: Int64)
+    /// It has to run alone, and other steps still run.
+    case emptyNode
+    /// Another step runs alone, or is first in line and waits for memory.
+    case otherStep
+}
