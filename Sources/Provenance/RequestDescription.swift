@@ -45,7 +45,10 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     package init() {}
 
     /// Options that belong to one machine, or say only how the result is to be described.
-    private static let left: Set<String> = ["cgroup-parent", "image-resolve-mode", "platform", "cache-imports"]
+    private static let left: Set<String> = [
+        "cgroup-parent", "image-resolve-mode", "platform", "cache-imports", "peerbuild.priority",
+        "peerbuild.max-parallelism",
+    ]
 
     /// Whether an option is no part of a description: it belongs to one machine, or to the build and not to its result.
     static func leavesOut(_ option: String) -> Bool {

@@ -1,4 +1,5 @@
 import ClusterModel
+import Solver
 import Synchronization
 import Testing
 
@@ -76,7 +77,7 @@ struct SlotsTests {
         #expect(slots.current == (running: 0, queued: 0))
     }
 
-    @Test func `work of peers goes before work of this node`() async throws {
+    @Test func `among equal builds work of peers goes before work of this node`() async throws {
         let slots = Slots(count: 1)
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
@@ -85,7 +86,7 @@ struct SlotsTests {
             while slots.current.running == 0 { await Task.yield() }
             for (number, name) in ["local 1", "peer 1", "local 2", "peer 2"].enumerated() {
                 group.addTask {
-                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local) {
+                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local, for: name) {
                         journal.add(name)
                     }
                 }
@@ -138,5 +139,13 @@ struct SlotsTests {
             opener.yield()
         }
         #expect(slots.current == (running: 0, queued: 0))
+    }
+}
+
+extension Slots {
+    fileprivate nonisolated func withSlot(
+        _ priority: Priority, for build: String = "", _ body: @Sendable () async -> Void
+    ) async throws {
+        try await withSlot(SlotRequest(build: build, isFromPeer: priority == .peer)) { _ in await body() }
     }
 }

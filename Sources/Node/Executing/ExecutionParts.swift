@@ -8,6 +8,7 @@ package import Logging
 package import Peers
 package import Ports
 package import Registry
+internal import Solver
 package import Worker
 
 /// The parts of a node that run steps for every node of the cluster, and bring here what steps read.
@@ -19,6 +20,8 @@ package struct ExecutionParts: Sendable {
     package struct Settings: Sendable {
         /// Steps that run at once.
         let slots: Int
+        /// Steps more for small and urgent builds; nil for the usual number.
+        let spareSlots: Int?
         /// How often peers are asked to keep layers that this node will come for.
         let leaseRenewalPeriod: Duration
         /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
@@ -29,9 +32,11 @@ package struct ExecutionParts: Sendable {
         let disk: DiskLimits
 
         package init(
-            slots: Int, leaseRenewalPeriod: Duration, givesLogins: Bool, trees: (any TreeSender)?, disk: DiskLimits
+            slots: Int, spareSlots: Int?, leaseRenewalPeriod: Duration, givesLogins: Bool, trees: (any TreeSender)?,
+            disk: DiskLimits
         ) {
             self.slots = slots
+            self.spareSlots = spareSlots
             self.leaseRenewalPeriod = leaseRenewalPeriod
             self.givesLogins = givesLogins
             self.trees = trees
@@ -66,7 +71,11 @@ package struct ExecutionParts: Sendable {
         disk = DiskKeeper(settings.disk, at: stores.root, jobs: jobs, logger: logger) { [root = stores.root] in
             DiskKeeper.space(at: root)
         }
-        slots = Slots(count: settings.slots)
+        slots = Slots(
+            count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
+            memory: { [group = steps.controlGroup] in
+                StepMemory.total(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
+            })
         records = RecordIndex(
             store: stores.records, snapshots: snapshots, digests: digests, dialer: cluster, counters: counters,
             logger: logger)
@@ -98,7 +107,9 @@ package struct ExecutionParts: Sendable {
             steps: steps, files: FileOperations(snapshots: snapshots), images: images,
             repositories: repositories, records: records,
             claims: Claims(board: board, dialer: cluster, logger: logger), fetcher: fetcher,
-            prefetcher: Prefetcher(fetcher, jobs: jobs), slots: slots, fileSlots: Slots(count: Self.fileOperationsMax),
+            prefetcher: Prefetcher(fetcher, jobs: jobs), slots: slots,
+            fileSlots: Slots(
+                count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax)),
             fitness: fitness, dialer: cluster, counters: counters, jobs: jobs, logger: logger, disk: disk)
     }
 }

@@ -158,6 +158,10 @@ package struct Executor: Sendable {
                 }
             } catch let error as CancellationError {
                 throw error
+            } catch let full as Slots.Full {
+                let text =
+                    "\(full.waiting) steps wait at this node already, which takes no more; add nodes, or build later"
+                return .failed(VertexFailure(text, blame: .unclear))
             } catch {
                 try Task.checkCancellation()
                 return .failed(await failure(error, of: execution))
@@ -196,7 +200,7 @@ package struct Executor: Sendable {
         var execution = execution
         if let lost = try await fetchInputs(of: &execution, in: held, observer, tally) { return .inputLost(lost) }
         let ready = execution
-        let (outputs, seconds) = try await inSlot(ready, observer) {
+        let (outputs, seconds) = try await inSlot(ready, observer) { share in
             if let disk {
                 try await WaitNotice.during(
                     "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", observer.progress
@@ -204,7 +208,7 @@ package struct Executor: Sendable {
             }
             observer.started()
             let start = clock.now
-            let outputs = try await operate(ready, observer)
+            let outputs = try await operate(ready, observer, share)
             return (outputs, (clock.now - start).inSeconds)
         }
         _ = held.hold(outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
@@ -220,7 +224,7 @@ package struct Executor: Sendable {
 
     /// Carries out the operation on inputs that are on this node.
     private func operate(
-        _ execution: Execution, _ observer: Execution.Observer
+        _ execution: Execution, _ observer: Execution.Observer, _ share: StepShare
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
             session: execution.session, entitlements: execution.entitlements, log: observer.log,
@@ -234,7 +238,7 @@ package struct Executor: Sendable {
         case .exec(let exec):
             return try await steps.execute(
                 exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
-                inputs: inputs, context: context)
+                inputs: inputs, context: context, share: share)
         case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
         case .merge(let merge):
             return [try await MergeOperation.execute(merge, inputs: inputs, snapshots: fetcher.snapshots)]
@@ -309,25 +313,6 @@ package struct Executor: Sendable {
                 chain.layers[index].created = time
             }
             return chain
-        }
-    }
-
-    /// Steps take a slot, and so do file operations, of their own kind; pulling images is bounded by the network.
-    private func inSlot<T: Sendable>(
-        _ execution: Execution, _ observer: Execution.Observer, _ body: @Sendable () async throws -> T
-    ) async throws -> T {
-        let (free, kind): (Slots, String)
-        switch execution.operation.op {
-        case .exec: (free, kind) = (slots, "slots")
-        case .file, .merge, .diff: (free, kind) = (fileSlots, "places for file operations")
-        default: return try await body()
-        }
-        let reason = "waiting for one of the \(free.count) \(kind) of \(dialer.name(of: dialer.selfID))"
-        return try await WaitNotice.during(reason, observer.progress) { isOver in
-            try await free.withSlot(execution.priority, for: execution.build) {
-                isOver()
-                return try await body()
-            }
         }
     }
 }

@@ -88,6 +88,7 @@ package struct RemoteExecution: Sendable {
             $0.entitlements = execution.entitlements.sorted()
             if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
             $0.ignoresCache = execution.ignoresCache
+            $0.priority = Int32(execution.buildPriority.rawValue)
             $0.debuggable = execution.leftovers != nil
             $0.hasSession_p = execution.session != nil
             $0.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)

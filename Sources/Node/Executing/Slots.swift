@@ -1,107 +1,127 @@
+internal import ClusterModel
+internal import Ports
+package import Solver
 internal import Synchronization
 
-/// The right to do one kind of work on this node, such as to run steps, a bounded number at a time.
-///
-/// Work that a peer sent goes before local work: finishing beats starting. Within a class builds take turns, however much
-/// each has waiting, and within a build it is first come, first served.
+/// The right to do one kind of work, such as to run steps, a bounded number at a time: carries out what `SlotQueue` decides.
 package actor Slots {
     /// Whose work it is.
-    package enum Priority: Int, Sendable {
-        case peer = 0
-        case local = 1
+    package enum Priority: Sendable {
+        case peer, local
     }
 
-    private struct Waiter {
-        var number: UInt64
-        var priority: Priority
-        /// The round of turns in which it is its build's.
-        var turn: UInt64
-        var resume: CheckedContinuation<Bool, Never>
+    /// So many requests wait already that no more may.
+    struct Full: Error {
+        var waiting: Int
     }
 
+    /// Shows a line of progress, or ends it.
+    package typealias Notice = @Sendable (_ wait: SlotWait, _ isOver: Bool) -> Void
+
+    /// Least time between two looks at the memory.
+    private static let memoryPeriod = Duration.seconds(1)
+
+    /// Without the spare ones.
     package nonisolated let count: Int
-    private var waiters: [Waiter] = []
-    private var next: UInt64 = 0
-    /// The round of whoever was let in last, and that of the last in line of each build.
-    private var round: UInt64 = 0
-    private var turns: [String: UInt64] = [:]
+    private var queue: SlotQueue
+    /// For each request that waits: whether its slot is a spare one.
+    private var grants: [SlotQueue.Ticket: Promise<Bool>] = [:]
+    private var tickets = 0
+    private let origin = ContinuousClock.now
+    private let memory: (@Sendable () -> Int64?)?
+    private var memoryReadAt: MonotonicInstant?
     private let load = Mutex((running: 0, queued: 0))
 
-    init(count: Int) { self.count = count }
+    /// `memory` gives the bytes that all the work may have together; without it memory does not count.
+    package init(
+        count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault,
+        memory: (@Sendable () -> Int64?)? = nil
+    ) {
+        self.count = count
+        self.memory = memory
+        queue = SlotQueue(slots: count, spareSlots: spare, waitingMax: waitingMax)
+    }
 
     /// Steps that run and that wait, without waiting for the actor.
     package nonisolated var current: (running: Int, queued: Int) { load.withLock { $0 } }
 
-    /// Runs `body` in a slot; throws `CancellationError` when the task is cancelled while it waits.
-    nonisolated func withSlot<T: Sendable>(
-        _ priority: Priority, for build: String = "", _ body: @Sendable () async throws -> T
+    /// Runs `body` in a slot; `notice` hears the reason of each wait that lasts.
+    ///
+    /// - Throws: `CancellationError` when the task is cancelled while it waits, and `Full`.
+    package nonisolated func withSlot<T: Sendable>(
+        _ request: SlotRequest, notice: @escaping Notice = { _, _ in },
+        _ body: @Sendable (_ isSpare: Bool) async throws -> T
     ) async throws -> T {
-        try await acquire(priority, build)
+        try Task.checkCancellation()
+        let (ticket, grant) = await enter(request)
         do {
-            let value = try await body()
-            await release()
+            let value = try await body(try await wait(for: grant, ticket, notice))
+            await leave(ticket)
             return value
         } catch {
-            await release()
+            await leave(ticket)
             throw error
         }
     }
 
-    private func acquire(_ priority: Priority, _ build: String) async throws {
-        try Task.checkCancellation()
-        guard !takeFree() else { return }
-        next += 1
-        let number = next
-        // Between here and the place in line nothing else runs on this actor: a cancellation always finds the waiter.
-        let isGranted = await withTaskCancellationHandler {
-            await withCheckedContinuation { continuation in
-                let turn = max(round, turns[build] ?? 0) + 1
-                turns[build] = turn
-                enqueue(Waiter(number: number, priority: priority, turn: turn, resume: continuation))
+    /// Learns that a step of this coarse name held so many bytes at once.
+    func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
+
+    private nonisolated func wait(
+        for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ notice: @escaping Notice
+    ) async throws -> Bool {
+        if let outcome = grant.outcome { return try outcome.get() }
+        // Cancelled, and waited for, at the end of this scope.
+        async let _: Void = watch(ticket, notice)
+        return try await grant.value
+    }
+
+    /// Tells the reason of a wait whenever it changes, until the task is cancelled.
+    private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
+        var shown: SlotWait?
+        while (try? await Task.sleep(for: WaitNotice.patience)) != nil {
+            // Only waiting steps gain from the passing of time, so they are the queue's alarm clock.
+            readMemory()
+            if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
+            guard let wait = queue.wait(of: ticket), wait != shown else { continue }
+            if let shown { notice(shown, true) }
+            notice(wait, false)
+            shown = wait
+        }
+        if let shown { notice(shown, true) }
+    }
+
+    private var now: MonotonicInstant { .zero + origin.duration(to: .now) }
+
+    private func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
+        readMemory()
+        tickets += 1
+        let grant = Promise<Bool>()
+        grants[tickets] = grant
+        handle(.requested(tickets, request))
+        return (tickets, grant)
+    }
+
+    private func leave(_ ticket: SlotQueue.Ticket) {
+        grants[ticket] = nil
+        handle(.left(ticket))
+    }
+
+    private func readMemory() {
+        guard let memory, memoryReadAt.map({ now - $0 >= Self.memoryPeriod }) ?? true else { return }
+        memoryReadAt = now
+        handle(.memoryChanged(bytes: memory()))
+    }
+
+    private func handle(_ event: SlotQueue.Event) {
+        let effects = queue.handle(event, at: now)
+        let counts = (running: queue.runningCount, queued: queue.waitingCount)
+        load.withLock { $0 = counts }
+        for effect in effects {
+            switch effect {
+            case .grant(let ticket, let isSpare): grants.removeValue(forKey: ticket)?.fulfil(isSpare)
+            case .refuse(let ticket): grants.removeValue(forKey: ticket)?.fail(Full(waiting: counts.queued))
             }
-        } onCancel: {
-            Task { await self.cancel(number) }
         }
-        guard isGranted else { throw CancellationError() }
-    }
-
-    /// Takes a free slot; false when all are taken or somebody waits already.
-    private func takeFree() -> Bool {
-        guard waiters.isEmpty else { return false }
-        return load.withLock { load in
-            guard load.running < count else { return false }
-            load.running += 1
-            return true
-        }
-    }
-
-    private func enqueue(_ waiter: Waiter) {
-        let place =
-            waiters.firstIndex { ($0.priority.rawValue, $0.turn) > (waiter.priority.rawValue, waiter.turn) }
-            ?? waiters.endIndex
-        waiters.insert(waiter, at: place)
-        load.withLock { $0.queued += 1 }
-    }
-
-    /// Takes a waiter out of line.
-    ///
-    /// One that was granted its slot meanwhile keeps it until its body ends.
-    private func cancel(_ number: UInt64) {
-        guard let index = waiters.firstIndex(where: { $0.number == number }) else { return }
-        let waiter = waiters.remove(at: index)
-        load.withLock { $0.queued -= 1 }
-        waiter.resume.resume(returning: false)
-    }
-
-    private func release() {
-        guard !waiters.isEmpty else {
-            load.withLock { $0.running -= 1 }
-            (round, turns) = (0, [:])
-            return
-        }
-        let waiter = waiters.removeFirst()
-        round = max(round, waiter.turn)
-        load.withLock { $0.queued -= 1 }
-        waiter.resume.resume(returning: true)
     }
 }

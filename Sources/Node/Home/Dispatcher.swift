@@ -32,6 +32,8 @@ struct Dispatcher: Sendable {
         var isDebuggable = false
         /// Names of nodes that get it only if no other takes it.
         var avoided: Set<String> = []
+        /// Its priority and limit, and the build that it counts against.
+        var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
     }
 
     enum Outcome: Sendable {
@@ -51,8 +53,15 @@ struct Dispatcher: Sendable {
     /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
     let keepsSecrets: Bool
     let logger: Logger
+    let gate = DispatchGate()
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
+            return .failed(VertexFailure("\(error)"))
+        }
+    }
+
+    private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
         // Nodes of an earlier version read no repositories, and the home is as near to the remote as any.
         let isRepository = SourceIdentification.repository(of: work.vertex) != nil
@@ -134,7 +143,7 @@ struct Dispatcher: Sendable {
     private func execute(_ work: Work, on node: PeerID) async -> Outcome {
         // Known only now: what comes to be later is told to the node when it does.
         let prefetch = await work.prefetch()
-        let execution = Execution(
+        var execution = Execution(
             asker: work.asker,
             // No build's name where only a lost result is made anew: cache volumes stay as they are.
             build: work.assignment.ignoresCache && !work.vertex.metadata.ignoreCache ? "" : work.build,
@@ -144,6 +153,7 @@ struct Dispatcher: Sendable {
             inputs: work.assignment.inputs, entitlements: work.entitlements, session: work.session,
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
+        execution.buildPriority = work.terms.terms.priority
         do {
             let outcome =
                 node == dialer.selfID

@@ -8,6 +8,8 @@ internal import Synchronization
 package final class OwnBuilds: BuildBackend {
     /// Reports of builds that are over and kept for `explain`.
     private static let reportsMax = 100
+    /// Builds that run at once: each holds a graph, and has steps that wait.
+    private static let buildsMax = 4_096
 
     private struct State {
         var running: [String: Build] = [:]
@@ -49,8 +51,8 @@ package final class OwnBuilds: BuildBackend {
 
     /// Registers a build; nothing of it runs yet.
     ///
-    /// - Throws: `BuildError` when it asks for an entitlement that is not allowed, when its reference is in use, or when
-    ///   the node stops.
+    /// - Throws: `BuildError` when it asks for an entitlement that is not allowed, when its reference is in use, when its
+    ///   priority or limit means nothing, or when the node stops or leads too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         // A node's devices are for steps, if the client of the build agrees.
         for name in request.entitlements.sorted()
@@ -59,9 +61,14 @@ package final class OwnBuilds: BuildBackend {
         }
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
+        let terms = try BuildTerms(options: request.attributes)
         let build = Build(request, node: home) { [weak self] build in self?.ended(build) }
         let isNew = try state.withLock { state in
             if let reason = state.stopReason { throw BuildError(reason) }
+            guard state.running.count < Self.buildsMax else {
+                throw BuildError(
+                    "\(name) leads \(Self.buildsMax) builds, and takes no more; use another node, or build later")
+            }
             guard state.running[request.reference] == nil else { return false }
             state.running[request.reference] = build
             return true
@@ -73,7 +80,7 @@ package final class OwnBuilds: BuildBackend {
             SolverShell.Client(
                 session: request.session, entitlements: request.entitlements, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
-                firstRuns: StepPlaces(options: request.attributes)))
+                firstRuns: StepPlaces(options: request.attributes), terms: terms))
         return build
     }
 

@@ -25,6 +25,7 @@ package actor SolverShell {
         var failures = FailureTrees()
         /// Where its steps ran before, so that others run them now.
         var firstRuns = StepPlaces()
+        var terms = BuildTerms()
     }
 
     private(set) var solver = Solver()
@@ -358,6 +359,7 @@ package actor SolverShell {
             session: session(of: id), entitlements: client.entitlements, feed: feed(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
+        work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
         if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }

@@ -61,8 +61,8 @@ package final class Node: Sendable {
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             ExecutionParts.Settings(
-                slots: settings.slots, leaseRenewalPeriod: settings.leaseRenewalPeriod, givesLogins: givesSecrets,
-                trees: settings.treeSender, disk: settings.disk),
+                slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
+                givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk),
             stores: root.stores, steps: steps, registry: registry, cluster: peers.cluster, digests: peers.digests,
             jobs: jobs, logger: logger)
 

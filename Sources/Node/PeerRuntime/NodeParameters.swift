@@ -32,6 +32,8 @@ package struct NodeParameters: Sendable {
     package var packetLimit: Int
     /// Steps that run at once.
     package var slots: Int
+    /// Steps more that small and urgent builds may run while others fill the slots; nil for half as many.
+    package var spareSlots: Int?
     /// Bytes of the cache-map digest; above it only the most valuable keys are published.
     package var mapBudget: Int
     /// Bytes a second of content that this node sends to peers at most; nil is no limit.

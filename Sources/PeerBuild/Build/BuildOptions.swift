@@ -32,6 +32,9 @@ struct BuildOptions: ParsableArguments {
     @Option(name: .customLong("add-host"), help: "HOST:IP in /etc/hosts of RUN steps.") var addedHosts: [String] = []
     @Option(name: .customLong("shm-size"), help: "Size of /dev/shm.") var sharedMemory: SizeArgument?
     @Option(name: .customLong("ulimit"), help: "NAME=SOFT[:HARD] of RUN steps.") var limits: [String] = []
+    @Option(help: "Memory that each RUN step may have, such as 2g.") var memory: SizeArgument?
+    @Option(help: "low, normal or high: steps of more urgent builds start first.") var priority: String?
+    @Option(help: "RUN steps of this build at once in the whole cluster.") var maxParallelism: String?
     @Option(
         name: [.customShort("o"), .customLong("output")], help: "type=local|tar|oci|docker|image|registry|cacheonly,…")
     var outputs: [String] = []

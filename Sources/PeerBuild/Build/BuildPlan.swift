@@ -140,6 +140,9 @@ struct BuildPlan {
         if options.pull { request.attributes["image-resolve-mode"] = "pull" }
         if let size = options.sharedMemory { request.attributes["shm-size"] = String(size.bytes) }
         if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
+        if let size = options.memory { request.attributes["memory"] = String(size.bytes) }
+        request.attributes["peerbuild.priority"] = options.priority
+        request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
     }
 
     private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {

@@ -26,6 +26,8 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "Name of the cluster; nodes of other names are ignored (default: default).") var clusterName: String?
     @Option(help: "Largest packet of gossip in bytes, 512 to 8900 (default 1200).") var packetLimit: String?
     @Option(help: "Steps that run at the same time; the number of cores by default.") var slots: String?
+    @Option(help: "Steps more for small and urgent builds while others fill the slots; half as many by default.")
+    var spareSlots: String?
     @Option(help: "KEY=VALUE that status shows; may be repeated.") var label: [String] = []
     @Option(help: "Platform to run steps for; may be repeated.") var platform: [String] = []
     @Option(help: "TOML file in the shape of buildkitd.toml.") var config: String?
@@ -73,7 +75,7 @@ struct NodeCommand: AsyncParsableCommand {
             (.cacheMax, cacheMax), (.cacheReserved, cacheReserved), (.cacheFreeMin, cacheMinFree),
             (.packetLimit, packetLimit), (.insecure, insecure ? "true" : nil),
             (.noNewPrivileges, noNewPrivileges ? "true" : nil), (.mdns, mdns ? "true" : nil),
-            (.networkMode, networkMode), (.networkRange, networkRange),
+            (.networkMode, networkMode), (.networkRange, networkRange), (.spareSlots, spareSlots),
         ]
         for (key, text) in single { settings.set(key, text.map { [$0] } ?? [], origin: "--\(key.rawValue)") }
         let lists: [(NodeSettings.Key, [String])] = [

@@ -30,6 +30,7 @@ extension NodeConfiguration {
         if let historySeconds { parameters.historyAge = .seconds(historySeconds) }
         if let historyEntries { parameters.historyEntries = historyEntries }
         parameters.slots = slots ?? ProcessInfo.processInfo.activeProcessorCount
+        parameters.spareSlots = spareSlots
         parameters.mapBudget = mapBudget
         parameters.labels = labels
         parameters.platforms = platforms.isEmpty ? [.host] : platforms

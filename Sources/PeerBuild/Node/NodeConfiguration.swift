@@ -46,6 +46,7 @@ struct NodeConfiguration: Sendable, Hashable {
     static let packetLimitRange: ClosedRange<Int64> = 512...8_900
     /// Steps that run at the same time; nil means one a core.
     var slots: Int?
+    var spareSlots: Int?
     /// Bytes a second of content to peers; nil is no limit.
     var rateLimit: Int?
     /// Streams of content that are served to peers at once; nil is the default.

@@ -125,15 +125,16 @@ extension NodeSettings {
             return space
         }
 
+        private mutating func slots(_ key: Key, in range: ClosedRange<Int>) -> Int? {
+            guard let text = text(key) else { return nil }
+            if let slots = Int(text), range.contains(slots) { return slots }
+            fault(key, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
+            return nil
+        }
+
         private mutating func readLimits(_ result: inout NodeConfiguration) {
-            if let text = text(.slots) {
-                if let slots = Int(text), NodeConfiguration.slotsRange.contains(slots) {
-                    result.slots = slots
-                } else {
-                    let range = NodeConfiguration.slotsRange
-                    fault(.slots, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
-                }
-            }
+            result.slots = slots(.slots, in: NodeConfiguration.slotsRange)
+            result.spareSlots = slots(.spareSlots, in: 0...NodeConfiguration.slotsRange.upperBound)
             readDisk(&result.disk)
             if let text = text(.mapBudget) {
                 let range = NodeConfiguration.mapBudgetRange

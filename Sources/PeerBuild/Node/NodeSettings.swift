@@ -8,6 +8,7 @@ struct NodeSettings: Sendable {
         case name, root, addr, bind, advertise, join, slots, label, platform, insecure, runtime, mdns
         case clusterKeyFile = "cluster-key-file"
         case clusterName = "cluster-name"
+        case spareSlots = "spare-slots"
         case logLevel = "log-level"
         case logFormat = "log-format"
         case authority = "tlscacert"

@@ -32,7 +32,7 @@ struct ContainerRun {
     private static let environment = ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
 
     func run(
-        log: inout StepLog, cancellation: CancellationSignal, sockets: [SSHSocket],
+        log: inout StepLog, gauge: MemoryGauge, cancellation: CancellationSignal, sockets: [SSHSocket],
         accepted: (String, FileDescriptor) -> Void
     ) throws(SystemError) -> Outcome {
         if cancellation.isRaised { return .cancelled }
@@ -40,8 +40,8 @@ struct ContainerRun {
         let errors = try Pipe()
         let process = try start(output: output, errors: errors)
         let code = pump(
-            process, [output.reading, errors.reading], log: &log, cancellation: cancellation, sockets: sockets,
-            accepted: accepted)
+            process, [output.reading, errors.reading], log: &log, gauge: gauge, cancellation: cancellation,
+            sockets: sockets, accepted: accepted)
         if cancellation.isRaised {
             cleanUp()
             return .cancelled
@@ -77,8 +77,8 @@ struct ContainerRun {
 
     /// Passes output on until the runtime has ended, and then what is left of it.
     private func pump(
-        _ process: ChildProcess, _ streams: [FileDescriptor], log: inout StepLog, cancellation: CancellationSignal,
-        sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
+        _ process: ChildProcess, _ streams: [FileDescriptor], log: inout StepLog, gauge: MemoryGauge,
+        cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
     ) -> Int32 {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         let readable = Int16(POLLIN)
@@ -91,7 +91,9 @@ struct ContainerRun {
         var attempts = 0
         while true {
             let isCancelled = requests[cancelIndex].fd < 0
-            let count = poll(&requests, nfds_t(requests.count), isCancelled ? Self.killIntervalMilliseconds : -1)
+            let patience = isCancelled ? Self.killIntervalMilliseconds : MemoryGauge.periodMilliseconds
+            let count = poll(&requests, nfds_t(requests.count), patience)
+            gauge.lookIfDue()
             if count < 0 { continue }
             for index in streams.indices where requests[index].revents != 0 {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }

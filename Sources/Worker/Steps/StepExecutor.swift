@@ -70,13 +70,13 @@ package final class StepExecutor: Sendable {
     /// Runs the step and commits what it wrote: one result for each output index, nil where there is none.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
-        context: OperationContext
+        context: OperationContext, share: StepShare = StepShare()
     ) async throws -> [LayerChain?] {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
         let request = try await gather(
-            op.withAbsoluteMounts, resources: resources, inputs: inputs, context: context)
+            op.withAbsoluteMounts, resources: resources, inputs: inputs, context: context, share: share)
         defer { releaseCaches(of: request) }
         let cancellation = try CancellationSignal()
         let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
@@ -127,10 +127,12 @@ package final class StepExecutor: Sendable {
         var leases: [CacheMounts.Lease] = []
         var devices = DeviceEdits()
         var context: OperationContext
+        var share = StepShare()
     }
 
     func gather(
-        _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext
+        _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
+        share: StepShare = StepShare()
     ) async throws -> Request {
         var op = written
         // Relative destinations are below the working directory.
@@ -147,7 +149,7 @@ package final class StepExecutor: Sendable {
         }.map(\.element)
         var request = Request(
             op: op, root: root, mounts: sorted, resources: resources, inputs: inputs,
-            devices: try devices(of: op, context), context: context)
+            devices: try devices(of: op, context), context: context, share: share)
         for mount in sorted where mount.mountType == .secret {
             let option = mount.secretOpt
             if let content = try await secret(option.id, optional: option.optional, context) {
@@ -246,18 +248,21 @@ package final class StepExecutor: Sendable {
         // A third of what is to be done before the container runs, and it needs nothing of the rest.
         let place = BlockingThread.begin { [self] in makePlace(request, runtime, groups) }
         tidying.place = place
+        tidying.isNested = nest(request, runtime, groups)
         let network = networks.lend(request.op.network, isPrivileged: request.op.security == .insecure)
         tidying.network = network
         let root = try arrange(request, mounts, bundle: bundle)
-        var specification = try specify(request, root, mounts, groups: groups)
+        var specification = try specify(request, root, mounts, groups: tidying.isNested ? groups.inner : groups)
         let connection = try network.connection()
         specification.network = connection
         let container = try write(
             specification, bundle: bundle, id: id, runtime: runtime, groups: groups, place: place.wait())
         var log = StepLog(request.context.log)
+        let gauge = gauge(request, groups, isNested: tidying.isNested)
         let outcome = try container.run(
-            log: &log, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
+            log: &log, gauge: gauge, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
         log.finish()
+        if case .exited(let code) = outcome { request.share.measured(gauge.finish(code: code)) }
         // While the result is stored.
         tidying.begin()
         switch outcome {
@@ -296,7 +301,7 @@ package final class StepExecutor: Sendable {
 
     /// The groups of a step without limits and devices; the runtime makes all others.
     func makePlace(_ request: Request, _ runtime: ContainerRuntime, _ groups: ControlGroups) -> StepPlace? {
-        guard runtime.canLeaveGroups, request.resources == nil, request.devices.nodes.isEmpty else { return nil }
+        guard canPlace(request, runtime) else { return nil }
         return StepPlace.make(groups, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
     }
 

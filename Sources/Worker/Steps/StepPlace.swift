@@ -25,6 +25,9 @@ struct StepPlace {
     private static func unified(_ groups: ControlGroups, _ rules: [DeviceRule]?) -> StepPlace? {
         let path = ControlGroups.root + groups.path
         guard makeDirectories(path, below: ControlGroups.root, each: { _ in true }) else { return nil }
+        if access(path + "/memory.events", F_OK) != 0 || access(path + "/cpu.weight", F_OK) != 0 {
+            groups.enableControllers { write([$0], to: $1) }
+        }
         let number = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
         guard number >= 0 else { return nil }
         let group = FileDescriptor(number)
@@ -80,7 +83,7 @@ struct StepPlace {
     }
 
     /// Writes each text at once, as these files want it.
-    private static func write(_ texts: [String], to path: String) -> Bool {
+    static func write(_ texts: [String], to path: String) -> Bool {
         let number = open(path, O_WRONLY | O_CLOEXEC)
         guard number >= 0 else { return false }
         let file = FileDescriptor(number)

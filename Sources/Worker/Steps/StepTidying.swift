@@ -9,6 +9,8 @@ struct StepTidying {
     let groups: ControlGroups
     var place: BlockingThread.Pending<StepPlace?>?
     var network: StepNetworks.Loan?
+    /// Whether `groups` were made around those of the runtime.
+    var isNested = false
     private var isDone: BlockingThread.Pending<Void>?
 
     init(runDirectory: RunDirectory, bundle: String, groups: ControlGroups) {
@@ -19,8 +21,8 @@ struct StepTidying {
 
     mutating func begin() {
         let (runDirectory, bundle, groups, place, network) = (runDirectory, bundle, groups, place, network)
-        isDone = BlockingThread.begin {
-            if place?.wait() != nil { groups.leave() }
+        isDone = BlockingThread.begin { [isNested] in
+            if place?.wait() != nil || isNested { groups.leave() }
             runDirectory.removeBundle(bundle)
             network?.end()
         }

@@ -29,6 +29,11 @@ struct MemoryGroup: Hashable, Sendable {
         return unified
     }
 
+    /// The group of a path and those around it, the innermost first.
+    static func around(path: String, isUnified: Bool) -> [MemoryGroup] {
+        groups(below: isUnified ? mountPoint : mountPoint + "/" + controller, path: path[...], isUnified: isUnified)
+    }
+
     private static func groups(below root: String, path: Substring, isUnified: Bool) -> [MemoryGroup] {
         // `..` leads to what lies outside of the process's namespace.
         let names = path.split(separator: "/").filter { $0 != ".." }.prefix(depthMax)
@@ -39,16 +44,26 @@ struct MemoryGroup: Hashable, Sendable {
         }
     }
 
+    /// Bytes that its processes may have; nil without a limit. `content` gives the text of a file.
+    func limit(_ content: (String) -> String?) -> UInt64? {
+        content(directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")).flatMap { KernelText.number($0) }
+    }
+
+    /// Bytes that its processes hold and the kernel cannot take back. `content` gives the text of a file.
+    func held(_ content: (String) -> String?) -> UInt64 {
+        guard let text = content("\(directory)/memory.stat") else { return 0 }
+        let names = isUnified ? ["anon", "shmem"] : ["total_rss", "total_shmem"]
+        return names.compactMap { KernelText.number(named: $0, in: text) }.reduce(0, +)
+    }
+
     /// Bytes that its processes could still get; nil without a limit.
     ///
     /// Pages of files that nobody has used lately count as free: the kernel gives them up before it refuses memory.
     /// `content` gives the text of a file.
     func free(_ content: (String) -> String?) -> UInt64? {
-        let (limitFile, usageFile, pages) =
-            isUnified
-            ? ("memory.max", "memory.current", "inactive_file")
-            : ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file")
-        guard let limit = content("\(directory)/\(limitFile)").flatMap({ KernelText.number($0) }),
+        let (usageFile, pages) =
+            isUnified ? ("memory.current", "inactive_file") : ("memory.usage_in_bytes", "total_inactive_file")
+        guard let limit = limit(content),
             let usage = content("\(directory)/\(usageFile)").flatMap({ KernelText.number($0) })
         else { return nil }
         let reclaimable =

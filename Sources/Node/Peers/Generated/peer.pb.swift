@@ -367,6 +367,9 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: Sendable {
   /// What later vertices of the segment read and that exists already.
   package var prefetch: [Peerbuild_Peer_V1_Prefetch] = []
 
+  /// Of the most urgent build that wants it: below 0 low, above 0 high.
+  package var priority: Int32 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1811,7 +1814,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{2}\u{a}priority\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1833,6 +1836,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       case 12: try { try decoder.decodeSingularStringField(value: &self.group) }()
       case 41: try { try decoder.decodeSingularBoolField(value: &self.debuggable) }()
       case 60: try { try decoder.decodeRepeatedMessageField(value: &self.prefetch) }()
+      case 70: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       default: break
       }
     }
@@ -1881,6 +1885,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     if !self.prefetch.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.prefetch, fieldNumber: 60)
     }
+    if self.priority != 0 {
+      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 70)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1899,6 +1906,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     if lhs.group != rhs.group {return false}
     if lhs.debuggable != rhs.debuggable {return false}
     if lhs.prefetch != rhs.prefetch {return false}
+    if lhs.priority != rhs.priority {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

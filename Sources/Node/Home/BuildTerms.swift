@@ -1,0 +1,45 @@
+internal import Ports
+internal import Solver
+
+/// The priority and the limit that a client gives its build. Neither is part of a cache key.
+struct BuildTerms: Hashable, Sendable {
+    var priority = BuildPriority.normal
+    /// `RUN` steps of the build at once in the whole cluster; nil for no limit.
+    var stepsMax: Int?
+
+    init() {}
+
+    /// Reads frontend options, or else build arguments, which are all that `docker buildx` can send.
+    ///
+    /// - Throws: `BuildError` for a value that means nothing.
+    init(options: [String: String]) throws(BuildError) {
+        func value(_ option: String, _ argument: String) -> (text: String, origin: String)? {
+            if let text = options["peerbuild." + option], !text.isEmpty {
+                return (text, "--\(option) (option peerbuild.\(option))")
+            }
+            guard let text = options["build-arg:" + argument], !text.isEmpty else { return nil }
+            return (text, "build argument " + argument)
+        }
+        if let (text, origin) = value("priority", "PEERBUILD_PRIORITY") {
+            guard let named = BuildPriority.allCases.first(where: { "\($0)" == text }) else {
+                throw BuildError("\(origin): \"\(text)\" is no priority; use low, normal or high")
+            }
+            priority = named
+        }
+        if let (text, origin) = value("max-parallelism", "PEERBUILD_MAX_PARALLELISM") {
+            guard let steps = Int(text), steps > 0 else {
+                throw BuildError("\(origin): \"\(text)\" is no number of steps; use 1 or more, or leave it out")
+            }
+            stepsMax = steps
+        }
+    }
+
+    /// The terms of a step that several builds share: the highest priority, and the build with the widest limit.
+    ///
+    /// No build then waits for the terms of another one. Nil without builds.
+    static func shared(by builds: [(id: BuildID, terms: BuildTerms)]) -> (id: BuildID, terms: BuildTerms)? {
+        guard var widest = builds.max(by: { $0.terms.stepsMax ?? .max < $1.terms.stepsMax ?? .max }) else { return nil }
+        widest.terms.priority = builds.map(\.terms.priority).max() ?? .normal
+        return widest
+    }
+}

@@ -1,0 +1,94 @@
+/// Follows the memory of a step in the files of its control group, of version 1 or 2.
+///
+/// The kernel's own peak includes pages of files, so a step that only writes much would count as hungry. The gauge also looks
+/// while the step runs, and takes the larger of two values that leave files out: the most that it saw processes hold, and
+/// the kernel's peak without the most pages of files that it saw.
+final class MemoryGauge {
+    /// Between two looks, in milliseconds.
+    static let periodMilliseconds: Int32 = 250
+    /// The exit code after SIGKILL, of the step's process or of a shell's last command.
+    private static let killedCode: Int32 = 137
+    /// The peak of a group at its limit stays below it by the charge that was refused: at most a huge page or two.
+    private static let limitSlackBytes: Int64 = 4 << 20
+
+    private let directory: String
+    private let isUnified: Bool
+    private let isNested: Bool
+    private let limitBytes: Int64?
+    private let content: (String) -> String?
+    private var lookedAt = ContinuousClock.now
+    private var heldMax: Int64 = 0
+    private var filesMax: Int64 = 0
+    /// Processes of the step that the kernel killed; nil while no group has told.
+    private var kills: Int64?
+    /// The same of the whole machine before the step, where the step's own count may be gone at its end.
+    private var machineKills: Int64?
+
+    /// `isNested`: the step runs in `groups.inner`, which the runtime removes. `content` gives the text of a file.
+    init(
+        _ groups: ControlGroups, isUnified: Bool, isNested: Bool, limitBytes: Int64?,
+        content: @escaping (String) -> String?
+    ) {
+        directory = ControlGroups.root + (isUnified ? "" : "/memory") + groups.path
+        self.isUnified = isUnified
+        self.isNested = isNested
+        self.limitBytes = limitBytes
+        self.content = content
+        // Version 1 counts a kill only in the group of the process, version 2 also in those around it.
+        if (isNested && !isUnified) || countedKills == nil { machineKills = killsOfMachine }
+    }
+
+    /// Looks if the last look is a period ago.
+    func lookIfDue() {
+        guard lookedAt.duration(to: .now) >= .milliseconds(Self.periodMilliseconds) else { return }
+        look()
+    }
+
+    /// Notes how much the step holds now.
+    func look() {
+        lookedAt = .now
+        let counts = numbers("\(directory)/memory.stat")
+        let (own, files, shared) = isUnified ? ("anon", "file", "shmem") : ("total_rss", "total_cache", "total_shmem")
+        // Files in memory, as in /dev/shm, count among the files, and cannot be taken back.
+        let inMemory = counts[shared] ?? 0
+        heldMax = max(heldMax, (counts[own] ?? 0) + inMemory)
+        filesMax = max(filesMax, (counts[files] ?? 0) - inMemory)
+        kills = countedKills ?? kills
+    }
+
+    /// Sums up, once the step has ended with `code` and before its group is removed.
+    func finish(code: Int32) -> MemoryUse {
+        look()
+        let file = directory + (isUnified ? "/memory.peak" : "/memory.max_usage_in_bytes")
+        // Version 2 has the file from Linux 5.19 on.
+        let peak = content(file)?.split(separator: "\n").first.flatMap { Int64($0) } ?? 0
+        var use = MemoryUse(peakBytes: max(heldMax, peak - filesMax))
+        let isSuspect = code == Self.killedCode && machineKills.map { killsOfMachine ?? 0 > $0 } ?? false
+        if kills ?? 0 > 0 || isSuspect { use.kill = wasAtOwnLimit(peak: peak) ? .ownLimit : .shortage }
+        return use
+    }
+
+    private func wasAtOwnLimit(peak: Int64) -> Bool {
+        guard let limitBytes else { return false }
+        // `oom` counts the group's own limit and those below, never one around it (cgroup-v2.rst, memory.events).
+        if isUnified, let count = numbers("\(directory)/memory.events")["oom"] { return count > 0 }
+        return peak >= limitBytes - min(limitBytes / 8, Self.limitSlackBytes)
+    }
+
+    private var countedKills: Int64? {
+        let inner = isNested ? "/" + ControlGroups.innerName : ""
+        return numbers(directory + (isUnified ? "/memory.events" : inner + "/memory.oom_control"))["oom_kill"]
+    }
+
+    private var killsOfMachine: Int64? { numbers("/proc/vmstat")["oom_kill"] }
+
+    /// The lines `NAME NUMBER` of a file.
+    private func numbers(_ path: String) -> [String: Int64] {
+        var numbers: [String: Int64] = [:]
+        for line in content(path)?.utf8.split(separator: UInt8(ascii: "\n")) ?? [] {
+            guard let blank = line.firstIndex(of: UInt8(ascii: " ")) else { continue }
+            numbers[String(Substring(line[..<blank]))] = Int64(Substring(line[blank...].dropFirst()))
+        }
+        return numbers
+    }
+}

@@ -1,0 +1,137 @@
+import ClusterModel
+import Testing
+
+@testable import Solver
+
+struct SlotQueueTests {
+    /// A queue whose tickets count from 1, with a clock.
+    private struct Bench {
+        var queue: SlotQueue
+        var now = MonotonicInstant.zero
+        var tickets = 0
+        /// Tickets in the order in which they started; negative in a spare slot.
+        var started: [Int] = []
+        var refused: [Int] = []
+
+        init(slots: Int, spare: Int = 0, waitingMax: Int = 100, memory: Int64? = nil, peaks: [String: Int64] = [:]) {
+            queue = SlotQueue(slots: slots, spareSlots: spare, waitingMax: waitingMax)
+            send(.memoryChanged(bytes: memory))
+            for (name, peak) in peaks { send(.measured(name: name, peakBytes: peak)) }
+        }
+
+        mutating func send(_ event: SlotQueue.Event) {
+            for effect in queue.handle(event, at: now) {
+                switch effect {
+                case .grant(let ticket, let isSpare): started.append(isSpare ? -ticket : ticket)
+                case .refuse(let ticket): refused.append(ticket)
+                }
+            }
+        }
+
+        mutating func ask(_ request: SlotRequest, times: Int = 1) {
+            for _ in 0..<times {
+                tickets += 1
+                send(.requested(tickets, request))
+            }
+        }
+
+        mutating func end(_ tickets: Int...) { for ticket in tickets { send(.left(ticket)) } }
+
+        mutating func pass(seconds: Int) {
+            let end = now + .seconds(seconds)
+            while let wake = queue.wakeAt, wake <= end {
+                now = wake
+                send(.woke)
+            }
+            now = end
+        }
+    }
+
+    @Test func `a small build gets a spare slot at once beside a wide one, which loses nothing by it`() {
+        var bench = Bench(slots: 2, spare: 1)
+        bench.ask(SlotRequest(build: "big", isFromPeer: true), times: 4)
+        bench.ask(SlotRequest(build: "small"), times: 2)
+        bench.end(5, 1)
+        #expect(bench.started == [1, 2, -5, -6, 3])
+    }
+
+    @Test func `equal builds keep to the slots until a step turns out long`() {
+        var bench = Bench(slots: 1, spare: 1)
+        for build in ["a", "b", "c"] { bench.ask(SlotRequest(build: build)) }
+        bench.pass(seconds: 2)
+        #expect(bench.started == [1])
+        bench.pass(seconds: 5)
+        // The second is long too, and takes the slot over.
+        bench.end(1)
+        #expect(bench.started == [1, -2, -3])
+    }
+
+    @Test func `priority goes before turns, and a limit before priority`() {
+        var bench = Bench(slots: 2, spare: 1)
+        bench.ask(SlotRequest(build: "low", priority: .low), times: 3)
+        bench.ask(SlotRequest(build: "high", priority: .high, stepsMax: 2), times: 3)
+        bench.ask(SlotRequest(build: "normal"))
+        bench.end(1)
+        #expect([bench.queue.wait(of: 6), bench.queue.wait(of: 7)] == [.limit(steps: 2), .slot])
+        bench.end(2, 5, 7)
+        #expect(bench.started == [1, 2, -4, 5, 7, 6, 3])
+    }
+
+    @Test func `steps that do not fit together wait, and others pass only as far as they leave room`() {
+        var bench = Bench(slots: 8, memory: 100, peaks: ["link": 70, "test": 20, "huge": 500])
+        bench.ask(SlotRequest(build: "a", name: "link"))
+        bench.ask(SlotRequest(build: "b", name: "link"))
+        bench.ask(SlotRequest(build: "c", name: "test"), times: 2)
+        bench.ask(SlotRequest(build: "d", name: "huge", memoryBytesMax: 5))
+        bench.ask(SlotRequest(build: "e", name: "huge"))
+        #expect(bench.queue.wait(of: 2) == .memory(bytes: 70))
+        bench.end(1, 2, 3, 5, 4)
+        #expect(bench.started == [1, 3, 5, 2, 4, 6])
+    }
+
+    @Test func `nobody passes or joins a step that runs alone, and a full queue refuses others`() {
+        var bench = Bench(slots: 4, spare: 2, waitingMax: 2)
+        bench.ask(SlotRequest(build: "a"))
+        bench.ask(SlotRequest(build: "b", isAlone: true))
+        bench.ask(SlotRequest(build: "c"), times: 2)
+        bench.end(1)
+        #expect(bench.started == [1, 2] && bench.refused == [4] && bench.queue.wait(of: 3) == .otherStep)
+    }
+
+    @Test(arguments: UInt64(0)..<32)
+    func `all steps start, within slots, limits and memory`(seed: UInt64) {
+        var random = SplitMix64(seed: seed)
+        func pick(_ count: Int) -> Int { Int(random.next() % UInt64(count)) }
+        let (slots, spare) = (1 + pick(4), pick(3))
+        let peaks: [String: Int64] = ["0": 0, "1": 10, "2": 45, "3": 150]
+        var bench = Bench(slots: slots, spare: spare, waitingMax: 1_000, memory: 100, peaks: peaks)
+        var requests: [Int: SlotRequest] = [:]
+        var gone: Set<Int> = []
+        var faults: [String] = []
+        while bench.tickets < 100 || gone.count < bench.tickets {
+            let running = bench.started.map(abs).filter { !gone.contains($0) }
+            let steps = running.compactMap { requests[$0] }
+            let bytes = steps.reduce(0) { $0 + (peaks[$1.name] ?? 0) }
+            if steps.count > slots + spare { faults.append("\(steps.count) run") }
+            if steps.count > 1, bytes > 100 || steps.contains(where: \.isAlone) { faults.append("\(steps)") }
+            if steps.count(where: { $0.stepsMax != nil }) > 1 { faults.append("beyond the limit") }
+            if steps.isEmpty, bench.queue.waitingCount > 0 { faults.append("nothing runs") }
+            guard faults.isEmpty else { break }
+            bench.pass(seconds: pick(3))
+            if bench.tickets < 100, pick(3) > 0 {
+                let build = pick(6)
+                let request = SlotRequest(
+                    build: "\(build)", isFromPeer: build < 3, priority: BuildPriority.allCases[pick(3)],
+                    stepsMax: build == 0 ? 1 : nil, name: "\(pick(4))", isAlone: pick(20) == 0)
+                bench.ask(request)
+                requests[bench.tickets] = request
+            } else if !running.isEmpty {
+                // Sometimes one that waits, or has gone.
+                let ticket = pick(5) == 0 ? 1 + pick(bench.tickets) : running[pick(running.count)]
+                gone.insert(ticket)
+                bench.end(ticket)
+            }
+        }
+        #expect(faults.isEmpty && bench.queue.runningCount + bench.queue.waitingCount == 0, "\(faults)")
+    }
+}
