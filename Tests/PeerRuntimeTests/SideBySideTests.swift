@@ -76,7 +76,7 @@ struct SideBySideTests {
             "/sys/fs/cgroup/node/memory.max": "max\n",
             "/sys/fs/cgroup/node/memory.stat": "anon 1000\nfile 2000\nshmem 0\n",
         ]
-        #expect(StepMemory.total(below: "/node", isUnified: true) { files[$0] } == 4_500)
+        #expect(StepMemory(below: "/node", isUnified: true) { files[$0] }?.totalBytes == 4_500)
     }
 
     @Test func `a small build ends while endless steps of a peer fill all slots`() async throws {
@@ -86,6 +86,9 @@ struct SideBySideTests {
                 cluster.nodes.allSatisfy { $0.slots.current.queued > 0 }
             }
             try await Run(["echo small"], of: cluster).task.value
+            // Neither queue counts in its placement.
+            let candidates = cluster.nodes[0].builds.report(of: nil)?.vertices.flatMap(\.candidates) ?? []
+            #expect(!candidates.isEmpty && candidates.allSatisfy { $0.queueDelaySeconds == 0 })
             await big.cancel()
         }
     }

@@ -50,6 +50,8 @@ struct SlotQueueTests {
     @Test func `a small build gets a spare slot at once beside a wide one, which loses nothing by it`() {
         var bench = Bench(slots: 2, spare: 1)
         bench.ask(SlotRequest(build: "big", isFromPeer: true), times: 4)
+        #expect(
+            ["big", "small"].map { bench.queue.wouldLend(to: SlotRequest(build: $0), at: .zero) } == [false, true])
         bench.ask(SlotRequest(build: "small"), times: 2)
         bench.end(5, 1)
         #expect(bench.started == [1, 2, -5, -6, 3])
@@ -87,6 +89,14 @@ struct SlotQueueTests {
         #expect(bench.queue.wait(of: 2) == .memory(bytes: 70))
         bench.end(1, 2, 3, 5, 4)
         #expect(bench.started == [1, 3, 5, 2, 4, 6])
+    }
+
+    @Test func `a step that holds more than was expected counts with that`() {
+        var bench = Bench(slots: 2, memory: 100, peaks: ["link": 70])
+        bench.ask(SlotRequest(build: "a", name: "new"))
+        bench.send(.memoryHeld(bytes: 40))
+        bench.ask(SlotRequest(build: "b", name: "link"))
+        #expect(bench.queue.wait(of: 2) == .memory(bytes: 70))
     }
 
     @Test func `nobody passes or joins a step that runs alone, and a full queue refuses others`() {

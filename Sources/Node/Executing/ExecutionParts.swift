@@ -74,7 +74,7 @@ package struct ExecutionParts: Sendable {
         slots = Slots(
             count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
             memory: { [group = steps.controlGroup] in
-                StepMemory.total(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
+                StepMemory(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
             })
         records = RecordIndex(
             store: stores.records, snapshots: snapshots, digests: digests, dialer: cluster, counters: counters,

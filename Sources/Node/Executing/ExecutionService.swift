@@ -38,7 +38,7 @@ package struct ExecutionService: Sendable {
         guard request.operation.isEmpty else {
             var execution = try Self.execution(request, session)
             execution.link = link
-            execution.buildPriority = BuildPriority(rawValue: Int(request.priority.signum())) ?? .normal
+            execution.buildPriority = BuildPriority(code: request.priority)
             return try await serve(stream, StepEventQueue(), link) { [execution] in
                 try await executor.execute(execution, $0)
             }

@@ -69,7 +69,8 @@ extension Executor {
             let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""
             return "\(start), which exceeded its own limit of memory\(limit); raise --memory"
         }
-        let cause = "\(start) at \(Self.size(use.peakBytes)), as \(dialer.name(of: dialer.selfID)) ran out of memory"
+        let cause =
+            "\(start) at \(Self.size(use.peakBytes)), as node \(dialer.name(of: dialer.selfID)) ran out of memory"
         return request.isAlone
             ? "\(cause), though no other step ran; give the node more memory, or make the step need less"
             : "\(cause); the step runs once more, alone"

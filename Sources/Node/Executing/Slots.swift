@@ -28,14 +28,14 @@ package actor Slots {
     private var grants: [SlotQueue.Ticket: Promise<Bool>] = [:]
     private var tickets = 0
     private let origin = ContinuousClock.now
-    private let memory: (@Sendable () -> Int64?)?
+    private let memory: (@Sendable () -> StepMemory?)?
     private var memoryReadAt: MonotonicInstant?
     private let load = Mutex((running: 0, queued: 0))
 
-    /// `memory` gives the bytes that all the work may have together; without it memory does not count.
+    /// `memory` tells how much all the work holds and may have; without it memory does not count.
     package init(
         count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault,
-        memory: (@Sendable () -> Int64?)? = nil
+        memory: (@Sendable () -> StepMemory?)? = nil
     ) {
         self.count = count
         self.memory = memory
@@ -63,6 +63,9 @@ package actor Slots {
             throw error
         }
     }
+
+    /// Whether a step that came now would start at once in a spare slot.
+    package func wouldLend(to request: SlotRequest) -> Bool { queue.wouldLend(to: request, at: now) }
 
     /// Learns that a step of this coarse name held so many bytes at once.
     func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
@@ -94,7 +97,8 @@ package actor Slots {
     private var now: MonotonicInstant { .zero + origin.duration(to: .now) }
 
     private func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
-        readMemory()
+        // A step on an empty node starts whatever the memory is.
+        if queue.runningCount > 0 { readMemory() }
         tickets += 1
         let grant = Promise<Bool>()
         grants[tickets] = grant
@@ -103,14 +107,20 @@ package actor Slots {
     }
 
     private func leave(_ ticket: SlotQueue.Ticket) {
-        grants[ticket] = nil
+        // The next step must not wait for memory that this one has given back.
+        if grants.removeValue(forKey: ticket) == nil {
+            memoryReadAt = nil
+            if queue.waitingCount > 0 { readMemory() }
+        }
         handle(.left(ticket))
     }
 
     private func readMemory() {
         guard let memory, memoryReadAt.map({ now - $0 >= Self.memoryPeriod }) ?? true else { return }
         memoryReadAt = now
-        handle(.memoryChanged(bytes: memory()))
+        let reading = memory()
+        handle(.memoryChanged(bytes: reading?.totalBytes))
+        handle(.memoryHeld(bytes: reading?.heldBytes ?? 0))
     }
 
     private func handle(_ event: SlotQueue.Event) {

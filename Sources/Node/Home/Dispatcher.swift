@@ -65,10 +65,11 @@ struct Dispatcher: Sendable {
         let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
         // Nodes of an earlier version read no repositories, and the home is as near to the remote as any.
         let isRepository = SourceIdentification.repository(of: work.vertex) != nil
-        let decision = await place(
-            PlacementRequest(
-                assignment: work.assignment, platform: Self.platform(of: work.vertex), segment: work.segment,
-                staysHome: hasSecrets || isRepository), avoiding: work.avoided)
+        var request = PlacementRequest(
+            assignment: work.assignment, platform: Self.platform(of: work.vertex), segment: work.segment,
+            staysHome: hasSecrets || isRepository)
+        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority)
+        let decision = await place(request, avoiding: work.avoided)
         guard let decision else { return .unplaceable }
         await placed(decision.node)
         report(decision, of: work)

@@ -100,7 +100,8 @@ actor Placer {
 
     /// The offers that come in time, in the order of the question.
     private func offers(_ question: PlacementQuestion) async -> [Candidate] {
-        let here = question.asksHome ? [ownOffer(question)] : []
+        var here = question.asksHome ? [ownOffer(question)] : []
+        if question.asksHome, let step = question.step { here[0].lendsSlot = await slots.wouldLend(to: step) }
         let calls = PeerCalls(dialer: dialer)
         let answers = await withTaskGroup(of: (Int, Candidate?).self) { group in
             for (index, peer) in question.peers.enumerated() {
@@ -125,11 +126,16 @@ actor Placer {
     private static func offer(
         of peer: PeerID, _ question: PlacementQuestion, _ calls: PeerCalls
     ) async -> Candidate? {
-        guard let offer = try? await calls.offer(question.layers, primary: question.primary, at: peer), !offer.draining
+        guard
+            let offer = try? await calls.offer(
+                question.layers, primary: question.primary, step: question.step, at: peer),
+            !offer.draining
         else { return nil }
-        return Candidate(
+        var candidate = Candidate(
             peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
             bytesToPull: max(0, offer.missingBytes), speed: offer.speed > 0 ? offer.speed : 1,
             holdsPrimaryInput: offer.holdsPrimary)
+        candidate.lendsSlot = offer.lendsSlot
+        return candidate
     }
 }

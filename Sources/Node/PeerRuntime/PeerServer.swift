@@ -137,7 +137,7 @@ struct PeerServer: Sendable {
             if index < Int(request.primary) { holdsPrimary = false }
         }
         let load = executing.slots.current
-        let answer = Peerbuild_Peer_V1_OfferResponse.with {
+        var answer = Peerbuild_Peer_V1_OfferResponse.with {
             $0.slots = UInt32(executing.slots.count)
             $0.running = UInt32(load.running)
             $0.queued = UInt32(load.queued)
@@ -145,6 +145,10 @@ struct PeerServer: Sendable {
             $0.missingBytes = missing.totalBytes
             $0.holdsPrimary = holdsPrimary
             $0.speed = 1
+        }
+        if !request.group.isEmpty {
+            let step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
+            answer.lendsSlot = await executing.slots.wouldLend(to: step)
         }
         try await stream.send(answer)
         await stream.finish()

@@ -31,11 +31,13 @@ package struct PeerCalls: Sendable {
 
     /// What it would cost the peer to run on `layers`, of which the first `primary` are the primary input.
     package func offer(
-        _ layers: [LayerDescriptor], primary: Int, at peer: PeerID
+        _ layers: [LayerDescriptor], primary: Int, step: SlotRequest? = nil, at peer: PeerID
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = layers.map(PeerMessage.layer)
             $0.primary = UInt32(primary)
+            $0.group = step?.build ?? ""
+            $0.priority = Int32(step?.priority.rawValue ?? 0)
         }
         return try await ask(.offer, peer, request, Peerbuild_Peer_V1_OfferResponse.self, Self.offerLimit)
     }

@@ -16,6 +16,8 @@ package struct Candidate: Hashable, Sendable {
     package var speed: Double
     /// Whether it holds all of the segment's primary input.
     package var holdsPrimaryInput: Bool
+    /// Whether the segment would start at once in a spare slot, however many wait.
+    package var lendsSlot = false
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
@@ -84,7 +86,7 @@ package enum Placement {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
         // With a free slot there is no wait; else the k-th in line waits for k of the node's slots to finish.
-        let delay = ahead > 0 ? ahead / slots * runSeconds : 0
+        let delay = ahead > 0 && !candidate.lendsSlot ? ahead / slots * runSeconds : 0
         let share = min(1, Double(candidate.running) / slots)
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,

@@ -19,6 +19,8 @@ package struct PlacementRequest: Hashable, Sendable {
     package var segment: [String]
     /// Whether no other node may have the work, as it uses the client's secrets.
     package var staysHome: Bool
+    /// The build and priority by which nodes may offer it a spare slot.
+    package var step: SlotRequest?
 
     package init(assignment: Assignment, platform: Platform? = nil, segment: [String], staysHome: Bool = false) {
         self.assignment = assignment
@@ -49,6 +51,8 @@ package struct PlacementQuestion: Hashable, Sendable {
     package var layers: [LayerDescriptor]
     /// So many of the layers, from the first on, are the segment's primary input.
     package var primary: Int
+    /// As in `PlacementRequest`.
+    package var step: SlotRequest?
 }
 
 /// Chooses nodes for the segments of a home: gossiped load narrows the choice, the best few are asked, and the least score

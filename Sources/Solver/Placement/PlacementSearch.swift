@@ -5,6 +5,7 @@ internal import OCI
 /// The choice of a node for one segment: which nodes to ask, in which order, and whose offer wins.
 struct PlacementSearch: Sendable {
     private let assignment: Assignment
+    private let step: SlotRequest?
     private let home: PeerID
     /// Peers that may have the segment.
     private let peers: [KnownNode]
@@ -22,6 +23,7 @@ struct PlacementSearch: Sendable {
 
     init(_ request: PlacementRequest, home: KnownNode, peers: [KnownNode], runSeconds: Double) {
         assignment = request.assignment
+        step = request.step
         self.home = home.peer
         self.runSeconds = runSeconds
         let peers = peers.filter { !$0.isSuspect && $0.standing != .draining && $0.runs(request.platform) }
@@ -61,7 +63,7 @@ struct PlacementSearch: Sendable {
         let best = rank(peers.filter { group.contains($0.peer) }.map(estimate)).prefix(Placement.askedMax)
         let question = PlacementQuestion(
             asksHome: group.contains(home), peers: best.map(\.candidate.peer), layers: layers,
-            primary: assignment.inputs.first?.chain.layers.count ?? 0)
+            primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step)
         silent = silent ?? question.peers.first
         asked = Set(question.peers + (question.asksHome ? [home] : []))
         return .ask(question)

@@ -23,6 +23,8 @@ package struct SlotQueue: Sendable {
         case measured(name: String, peakBytes: Int64)
         /// All steps together may have so many bytes from now on; nil, as at first, when nobody knows.
         case memoryChanged(bytes: Int64?)
+        /// The running steps hold so many bytes together, which counts where it is more than was expected of them.
+        case memoryHeld(bytes: Int64)
         /// The time of `wakeAt` has come.
         case woke
     }
@@ -73,6 +75,7 @@ package struct SlotQueue: Sendable {
     private var round = 0
     private var sweptAt: MonotonicInstant?
     private var memoryBytes: Int64?
+    private var heldBytes: Int64 = 0
     private var estimates = MemoryEstimates()
 
     /// At most `slots + spareSlots` steps run at once, and at most `waitingMax` wait.
@@ -100,6 +103,7 @@ package struct SlotQueue: Sendable {
         case .left(let ticket): remove(ticket, at: now)
         case .measured(let name, let peak): estimates.record(name, peak: peak)
         case .memoryChanged(let bytes): memoryBytes = bytes
+        case .memoryHeld(let bytes): heldBytes = bytes
         case .woke: break
         }
         var effects: [Effect] = []
@@ -115,8 +119,16 @@ package struct SlotQueue: Sendable {
         if isAtLimit(request), let steps = request.stepsMax { return .limit(steps: steps) }
         if request.isAlone { return .emptyNode }
         if running.values.contains(where: \.request.isAlone) { return .otherStep }
-        if !fits(request, beside: running.values) { return .memory(bytes: estimates.expected(request)) }
+        if !fits(request) { return .memory(bytes: estimates.expected(request)) }
         return hasFreeSlot ? .otherStep : .slot
+    }
+
+    /// Whether a step that came now would start at once in a spare slot.
+    package func wouldLend(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
+        let account = accounts[request.build] ?? SlotAccount(at: now)
+        guard !hasFreeSlot, sparesTaken < spareSlots, account.waiting.isEmpty else { return false }
+        guard !running.values.contains(where: \.request.isAlone) else { return false }
+        return lenders(at: now).contains { $0.yields(to: request, of: account, at: now) }
     }
 
     // MARK: Coming and going
@@ -173,7 +185,7 @@ package struct SlotQueue: Sendable {
         guard !running.values.contains(where: \.request.isAlone) else { return nil }
         var blocked: SlotRequest?
         for (ticket, request) in candidates(at: now) {
-            guard running.isEmpty || (!request.isAlone && fits(request, beside: running.values)) else {
+            guard running.isEmpty || (!request.isAlone && fits(request)) else {
                 if request.isAlone { return nil }
                 blocked = blocked ?? request
                 continue
@@ -218,6 +230,11 @@ package struct SlotQueue: Sendable {
 
     private func isAtLimit(_ request: SlotRequest) -> Bool {
         request.stepsMax.map { (accounts[request.build]?.running ?? 0) >= max(1, $0) } ?? false
+    }
+
+    /// Whether the request's memory is there now.
+    private func fits(_ request: SlotRequest) -> Bool {
+        fits(request, beside: running.values) && fits(request, beside: [], and: heldBytes)
     }
 
     /// Whether the memory of the request, of these steps and `more` bytes is there at once.

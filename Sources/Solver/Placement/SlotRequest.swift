@@ -4,6 +4,9 @@ package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
     case normal = 0
     case high = 1
 
+    /// Reads what a peer sent; a number beyond those that this version knows is the nearest one.
+    package init(code: Int32) { self = code < 0 ? .low : code > 0 ? .high : .normal }
+
     package static func < (left: BuildPriority, right: BuildPriority) -> Bool { left.rawValue < right.rawValue }
 }
 

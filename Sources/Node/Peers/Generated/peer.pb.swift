@@ -276,6 +276,11 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// How many of them, from the front, make up the primary input.
   package var primary: UInt32 = 0
 
+  /// As in `ExecuteRequest`; without a build no spare slot is offered.
+  package var group: String = String()
+
+  package var priority: Int32 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -299,6 +304,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   package var holdsPrimary: Bool = false
 
   package var speed: Double = 0
+
+  /// The step would start at once in a spare slot.
+  package var lendsSlot: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1680,7 +1688,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}group\0\u{1}priority\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1690,6 +1698,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
+      case 70: try { try decoder.decodeSingularStringField(value: &self.group) }()
+      case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       default: break
       }
     }
@@ -1702,12 +1712,20 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.primary != 0 {
       try visitor.visitSingularUInt32Field(value: self.primary, fieldNumber: 2)
     }
+    if !self.group.isEmpty {
+      try visitor.visitSingularStringField(value: self.group, fieldNumber: 70)
+    }
+    if self.priority != 0 {
+      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_OfferRequest, rhs: Peerbuild_Peer_V1_OfferRequest) -> Bool {
     if lhs.layers != rhs.layers {return false}
     if lhs.primary != rhs.primary {return false}
+    if lhs.group != rhs.group {return false}
+    if lhs.priority != rhs.priority {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1715,7 +1733,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}?lends_slot\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1730,6 +1748,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.missingBytes) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.holdsPrimary) }()
       case 7: try { try decoder.decodeSingularDoubleField(value: &self.speed) }()
+      case 70: try { try decoder.decodeSingularBoolField(value: &self.lendsSlot) }()
       default: break
       }
     }
@@ -1757,6 +1776,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.speed.bitPattern != 0 {
       try visitor.visitSingularDoubleField(value: self.speed, fieldNumber: 7)
     }
+    if self.lendsSlot != false {
+      try visitor.visitSingularBoolField(value: self.lendsSlot, fieldNumber: 70)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1768,6 +1790,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.missingBytes != rhs.missingBytes {return false}
     if lhs.holdsPrimary != rhs.holdsPrimary {return false}
     if lhs.speed != rhs.speed {return false}
+    if lhs.lendsSlot != rhs.lendsSlot {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
