@@ -1,7 +1,7 @@
 internal import Ports
 internal import Solver
 
-/// The priority and the limit that a client gives its build. Neither is part of a cache key.
+/// The priority and the limit that a client gives its build; neither is part of a cache key.
 struct BuildTerms: Hashable, Sendable {
     var priority = BuildPriority.normal
     /// `RUN` steps of the build at once in the whole cluster; nil for no limit.

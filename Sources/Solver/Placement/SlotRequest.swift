@@ -13,14 +13,14 @@ package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
 /// A step that wants a slot, with everything that its place in line depends on.
 package struct SlotRequest: Hashable, Sendable {
     package var build: BuildID
-    /// Whether a peer sent the step. It then goes first among equals: finishing beats starting.
+    /// Whether a peer sent the step, which then goes first among equals: finishing beats starting.
     package var isFromPeer: Bool
     package var priority: BuildPriority
     /// The step waits while this many steps of its build run; nil for no limit.
     package var stepsMax: Int?
     /// The step's coarse name (`RunTimeEstimates.coarse`), by which its memory is learned.
     package var name: String
-    /// The step's own limit of memory: it cannot need more. Nil for none.
+    /// The step's own limit of memory, which it cannot exceed; nil for none.
     package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
     package var isAlone: Bool

@@ -24,6 +24,8 @@ final class MemoryGauge {
     /// The same of the whole machine before the step, where the step's own count may be gone at its end.
     private var machineKills: Int64?
 
+    /// Begins before the step does.
+    ///
     /// `isNested`: the step runs in `groups.inner`, which the runtime removes. `content` gives the text of a file.
     init(
         _ groups: ControlGroups, isUnified: Bool, isNested: Bool, limitBytes: Int64?,

@@ -44,12 +44,12 @@ struct MemoryGroup: Hashable, Sendable {
         }
     }
 
-    /// Bytes that its processes may have; nil without a limit. `content` gives the text of a file.
+    /// Bytes that its processes may have; nil without a limit.
     func limit(_ content: (String) -> String?) -> UInt64? {
         content(directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")).flatMap { KernelText.number($0) }
     }
 
-    /// Bytes that its processes hold and the kernel cannot take back. `content` gives the text of a file.
+    /// Bytes that its processes hold and the kernel cannot take back.
     func held(_ content: (String) -> String?) -> UInt64 {
         guard let text = content("\(directory)/memory.stat") else { return 0 }
         let names = isUnified ? ["anon", "shmem"] : ["total_rss", "total_shmem"]
