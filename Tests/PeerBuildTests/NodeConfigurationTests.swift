@@ -66,7 +66,7 @@ internal import Worker
         #expect(configuration.name == "n1")
         #expect(configuration.root == "/data")
         #expect(configuration.addresses == [.unix(path: "/run/x.sock"), .tcp(host: "127.0.0.1", port: 1234)])
-        #expect(configuration.slots == 3)
+        #expect(configuration.slots == 3 && configuration.spareSlots == 0)
         #expect(configuration.devices == DeviceSettings(directories: ["/devices"], allowed: ["a/b"]))
         #expect(configuration.rateLimit == 100_000_000 && configuration.servingMax == 5)
         #expect(configuration.historySeconds == 3_600 && configuration.historyEntries == 7)

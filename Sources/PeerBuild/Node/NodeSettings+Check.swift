@@ -136,6 +136,10 @@ extension NodeSettings {
         private mutating func readLimits(_ result: inout NodeConfiguration) {
             result.slots = slots(.slots, in: NodeConfiguration.slotsRange)
             result.spareSlots = slots(.spareSlots, in: 0...NodeConfiguration.slotsRange.upperBound)
+            // A file that was written for buildkitd means it as a hard limit.
+            if result.spareSlots == nil, settings.values[.slots]?.origin.hasSuffix(".max-parallelism") == true {
+                result.spareSlots = 0
+            }
             readDisk(&result.disk)
             if let text = text(.mapBudget) {
                 let range = NodeConfiguration.mapBudgetRange
