@@ -61,14 +61,14 @@ package final class Node: Sendable {
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             ExecutionParts.Settings(
-                slots: settings.slots, leaseRenewalPeriod: settings.leaseRenewalPeriod, givesLogins: givesSecrets,
-                trees: settings.treeSender, disk: settings.disk),
+                slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
+                givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk),
             stores: root.stores, steps: steps, registry: registry, cluster: peers.cluster, digests: peers.digests,
             jobs: jobs, logger: logger)
 
         home = try HomeParts(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.platforms, givesSecrets: givesSecrets,
+            platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), logger: logger)
         builds = OwnBuilds(
             home: home, name: settings.name, entitlements: settings.entitlements,

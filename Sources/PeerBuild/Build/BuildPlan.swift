@@ -140,6 +140,9 @@ struct BuildPlan {
         if options.pull { request.attributes["image-resolve-mode"] = "pull" }
         if let size = options.sharedMemory { request.attributes["shm-size"] = String(size.bytes) }
         if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
+        if let size = options.memory { request.attributes["memory"] = String(size.bytes) }
+        request.attributes["peerbuild.priority"] = options.priority
+        request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
     }
 
     private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {
@@ -192,13 +195,22 @@ struct BuildPlan {
         if let name = fields["env"] ?? (fields["type"] == "env" ? file ?? id : nil) {
             request.secrets[id] = .environment(name)
         } else if let file {
-            guard FileManager.default.isReadableFile(atPath: file) else {
+            guard let secret = try? Self.secret(in: file) else {
                 throw BuildPlanError("--secret \(text): \(file) can't be read")
             }
-            request.secrets[id] = .file(file)
+            request.secrets[id] = secret
         } else {
             request.secrets[id] = world.environment[id] == nil ? .file(id) : .environment(id)
         }
+    }
+
+    /// A regular file is read when a step asks for it; anything else, such as the pipe of `<(command)`, is read now.
+    private static func secret(in path: String) throws -> BuildRequest.SecretSource {
+        let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
+        defer { try? file.close() }
+        var status = stat()
+        if fstat(file.fileDescriptor, &status) == 0, status.st_mode & S_IFMT == S_IFREG { return .file(path) }
+        return .content([UInt8](try file.read(upToCount: BuildRequest.SecretSource.bytesMax + 1) ?? Data()))
     }
 
     private mutating func addAgent(_ text: String, _ world: World) throws {

@@ -58,7 +58,8 @@ struct ConfigurationFile {
                         "join": .join, "key-file": .clusterKeyFile, "key-grace": .keyGrace,
                         "drain-timeout": .drainLimit, "min-copies": .copiesMin, "min-copies-cost": .copiedCostMin,
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
-                        "packet-limit": .packetLimit,
+                        "context-copies": .copiesContexts,
+                        "packet-limit": .packetLimit, "spare-slots": .spareSlots,
                     ])
             default: unknown([key])
             }

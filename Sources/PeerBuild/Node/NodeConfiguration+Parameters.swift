@@ -24,6 +24,7 @@ extension NodeConfiguration {
         if let drainSeconds { parameters.drainLimit = .seconds(drainSeconds) }
         parameters.join = join
         parameters.usesMulticastDNS = usesMulticastDNS
+        parameters.copiesContexts = copiesContexts
         parameters.clusterName = clusterName
         if let packetLimit { parameters.packetLimit = packetLimit }
         parameters.transferRateMax = rateLimit
@@ -31,6 +32,7 @@ extension NodeConfiguration {
         if let historySeconds { parameters.historyAge = .seconds(historySeconds) }
         if let historyEntries { parameters.historyEntries = historyEntries }
         parameters.slots = slots ?? ProcessInfo.processInfo.activeProcessorCount
+        parameters.spareSlots = spareSlots
         parameters.mapBudget = mapBudget
         parameters.labels = labels
         parameters.platforms = platforms.isEmpty ? [.host] : platforms

@@ -30,6 +30,8 @@ struct NodeConfiguration: Sendable, Hashable {
     static let advertiseMax = 3
     /// Whether nodes on this link are found by multicast DNS.
     var usesMulticastDNS = false
+    /// Whether another node gets a copy of the directories that this node's clients send, for the case that this one dies.
+    var copiesContexts = true
     /// Seconds for which a retired cluster key still opens.
     var keyGraceSeconds: Int?
     /// Longest grace: a week.
@@ -51,6 +53,7 @@ struct NodeConfiguration: Sendable, Hashable {
     static let packetLimitRange: ClosedRange<Int64> = 512...8_900
     /// Steps that run at the same time; nil means one a core.
     var slots: Int?
+    var spareSlots: Int?
     /// Bytes a second of content to peers; nil is no limit.
     var rateLimit: Int?
     /// Streams of content that are served to peers at once; nil is the default.

@@ -52,6 +52,7 @@ extension NodeSettings {
             result.provenanceDirectory = text(.provenanceDirectory)
             result.forbidsNewPrivileges = flag(.noNewPrivileges)
             result.usesMulticastDNS = flag(.mdns)
+            if settings.values[.copiesContexts] != nil { result.copiesContexts = flag(.copiesContexts) }
             readNetwork(&result)
             readLimits(&result)
             readLists(&result)
@@ -145,14 +146,19 @@ extension NodeSettings {
             return space
         }
 
+        private mutating func slots(_ key: Key, in range: ClosedRange<Int>) -> Int? {
+            guard let text = text(key) else { return nil }
+            if let slots = Int(text), range.contains(slots) { return slots }
+            fault(key, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
+            return nil
+        }
+
         private mutating func readLimits(_ result: inout NodeConfiguration) {
-            if let text = text(.slots) {
-                if let slots = Int(text), NodeConfiguration.slotsRange.contains(slots) {
-                    result.slots = slots
-                } else {
-                    let range = NodeConfiguration.slotsRange
-                    fault(.slots, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
-                }
+            result.slots = slots(.slots, in: NodeConfiguration.slotsRange)
+            result.spareSlots = slots(.spareSlots, in: 0...NodeConfiguration.slotsRange.upperBound)
+            // A file that was written for buildkitd means it as a hard limit.
+            if result.spareSlots == nil, settings.values[.slots]?.origin.hasSuffix(".max-parallelism") == true {
+                result.spareSlots = 0
             }
             readDisk(&result.disk)
             if let text = text(.mapBudget) {
