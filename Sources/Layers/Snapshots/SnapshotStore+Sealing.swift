@@ -25,9 +25,23 @@ extension SnapshotStore {
     func seal(_ pulled: PulledLayer) throws(SnapshotError) {
         let manifest = pulled.manifest
         guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(pulled.layer, as: manifest) }
+        try publishUnsynced(pulled.layer, as: manifest, pulled.table)
+    }
+
+    /// Moves a layer that can be made again into place; a large one is written back to the disk later.
+    func sealSoon(_ directory: LayerDirectory, as manifest: LayerManifest) throws(SnapshotError) {
+        guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(directory, as: manifest) }
+        try directory.write(manifest)
+        try directory.markUnsynced(disk)
+        try publishUnsynced(directory, as: manifest, ChunkTable(manifest))
+    }
+
+    private func publishUnsynced(
+        _ directory: LayerDirectory, as manifest: LayerManifest, _ table: ChunkTable
+    ) throws(SnapshotError) {
         guard !contains(manifest.id) else { return remember(manifest) }
-        try ChunkIndexFile.write(pulled.table, to: pulled.layer.chunksPath)
-        try publish(pulled.layer, as: manifest, isDurable: false)
+        try ChunkIndexFile.write(table, to: directory.chunksPath)
+        try publish(directory, as: manifest, isDurable: false)
         remember(manifest)
         startWriteBack([manifest.id])
     }

@@ -15,6 +15,8 @@ struct TreeScanner {
         case overlayUpper
         /// Any directory.
         case plain
+        /// Any directory that is made again from the layer: whiteouts stay, and overlayfs' attributes are an error.
+        case exact
     }
 
     struct Inode: Hashable {
@@ -25,6 +27,8 @@ struct TreeScanner {
     let form: Form
     /// Whether a path belongs to the layer; a directory that does not is not entered.
     var filter: (([UInt8], _ isDirectory: Bool) -> Bool)?
+    /// Why the scan should fail at an entry, if it should; no file has been read by then.
+    var objection: ((LayerEntry) -> String?)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
 
@@ -89,6 +93,7 @@ struct TreeScanner {
             return false
         }
         let entry = try entry(at: path, status, attributesOf: directory.procPath(name), directory)
+        if let why = objection?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
             let inode = Inode(device: UInt64(status.st_dev), number: UInt64(status.st_ino))
             groups[inode, default: []].append(entries.count)
@@ -101,7 +106,7 @@ struct TreeScanner {
         at path: [UInt8], _ status: stat, attributesOf procPath: [UInt8], _ directory: FileDescriptor
     ) throws(SnapshotError) -> LayerEntry {
         let type = status.st_mode & S_IFMT
-        if type == S_IFCHR, status.st_rdev == 0, form == .overlayUpper { return .whiteout(path) }
+        if type == S_IFCHR, status.st_rdev == 0, form != .plain { return .whiteout(path) }
         let (attributes, isOpaque) = try attributes(at: procPath, path)
         let major = linux_device_major(UInt64(status.st_rdev))
         let minor = linux_device_minor(UInt64(status.st_rdev))
@@ -196,6 +201,7 @@ struct TreeScanner {
                 kept.append(attribute)
                 continue
             }
+            guard form != .exact else { throw .unsupported(path: display(path), "it has an attribute of overlayfs") }
             guard form == .overlayUpper else { continue }
             if attribute.name == ExtendedAttributes.opaqueName, attribute.value == [UInt8(ascii: "y")] {
                 isOpaque = true

@@ -27,15 +27,19 @@ package struct ExecutionParts: Sendable {
         let trees: (any TreeSender)?
         /// How much of the disk the node may have.
         let disk: DiskLimits
+        /// Which cache mounts belong to the cluster.
+        let mounts: MountSettings
 
         package init(
-            slots: Int, leaseRenewalPeriod: Duration, givesLogins: Bool, trees: (any TreeSender)?, disk: DiskLimits
+            slots: Int, leaseRenewalPeriod: Duration, givesLogins: Bool, trees: (any TreeSender)?, disk: DiskLimits,
+            mounts: MountSettings
         ) {
             self.slots = slots
             self.leaseRenewalPeriod = leaseRenewalPeriod
             self.givesLogins = givesLogins
             self.trees = trees
             self.disk = disk
+            self.mounts = mounts
         }
     }
 
@@ -48,6 +52,8 @@ package struct ExecutionParts: Sendable {
     package let records: RecordIndex
     package let reunion: RecordReunion
     package let board: ClaimBoard
+    /// Exchanges cache mounts with other nodes.
+    package let mounts: ClusterMounts
     package let leases: LeaseRenewal
     package let fetcher: LayerFetcher
     package let loader: ImageLoader
@@ -94,6 +100,11 @@ package struct ExecutionParts: Sendable {
         trial = StepTrial(steps: steps, snapshots: snapshots)
         fitness = StepFitness(logger: logger) { [trial] in try await trial.run() }
         board = ClaimBoard()
+        mounts = steps.keepCacheMounts { [fetcher, disk, board] in
+            ClusterMounts(
+                $0, settings.mounts, fetcher: fetcher, disk: disk,
+                claims: Claims(board: board, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
+        }
         executor = Executor(
             steps: steps, files: FileOperations(snapshots: snapshots), images: images,
             repositories: repositories, records: records,

@@ -36,12 +36,26 @@ extension Node: LocalCache {
         let awaited = await home.solver.awaitedHere
         // A large store takes a while: nobody else waits for it.
         return try await BlockingThread.run { [self] in
+            let versions = executing.mounts.versions
             let directories = directoryUsage(contexts, repositories)
             let records =
                 try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
                 + ownUsage()
             let disk = DiskKeeper.space(at: settings.root)
-            return DiskUsageReport(records: records, freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
+            return DiskUsageReport(
+                records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
+        }
+    }
+
+    /// Counts the layer of a cache mount's version as a part of its directory, with which it goes.
+    private static func folding(_ versions: [String: Digest], in records: [CacheUsage]) -> [CacheUsage] {
+        guard !versions.isEmpty else { return records }
+        let layers = Set(versions.values.map(\.hex))
+        var sizes = Dictionary(records.filter { layers.contains($0.id) }.map { ($0.id, $0.size) }) { size, _ in size }
+        return records.filter { !layers.contains($0.id) }.map { record in
+            var record = record
+            if let layer = versions[record.id] { record.size += sizes.removeValue(forKey: layer.hex) ?? 0 }
+            return record
         }
     }
 

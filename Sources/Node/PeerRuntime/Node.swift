@@ -62,7 +62,7 @@ package final class Node: Sendable {
         executing = try ExecutionParts(
             ExecutionParts.Settings(
                 slots: settings.slots, leaseRenewalPeriod: settings.leaseRenewalPeriod, givesLogins: givesSecrets,
-                trees: settings.treeSender, disk: settings.disk),
+                trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
             stores: root.stores, steps: steps, registry: registry, cluster: peers.cluster, digests: peers.digests,
             jobs: jobs, logger: logger)
 

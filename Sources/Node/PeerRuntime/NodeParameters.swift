@@ -63,6 +63,8 @@ package struct NodeParameters: Sendable {
     /// Which network steps have, and where its addresses are; nil looks for a free range.
     package var networkMode: StepNetworkMode
     package var networkRange: AddressBlock?
+    /// Which cache mounts belong to the cluster.
+    var mounts = MountSettings()
     /// Devices that steps may ask for.
     package var devices: DeviceSettings
     /// Where clients are served over TCP: steps are kept from there.
@@ -80,6 +82,9 @@ package struct NodeParameters: Sendable {
 
     /// Whether only nodes with a key can join; without, any program on this machine can.
     package var hasClusterKey: Bool { keys.isSecret }
+
+    /// Keeps cache mounts with these ids on this node; `*` at the end of one stands for any rest.
+    package mutating func keepLocal(cacheMounts ids: [String]) { mounts.local = ids }
 
     package init(name: String, root: String, bind: PeerAddress, keys: ClusterKeyRing) {
         self.name = name

@@ -92,6 +92,7 @@ struct PeerServer: Sendable {
         case .digests: try await digests.serve(stream)
         case .gossip: try await cluster.serveExchange(stream)
         case .keys: try await keys.serve(stream)
+        case .mounts: try await executing.mounts.serve(stream, from: peer)
         case .history: try await history.serve(stream)
         case .directories: try await copies.serve(stream, from: peer)
         case .usage: try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)

@@ -8,6 +8,7 @@ extension PeerService {
     /// for the other one.
     var waitingMessage: [UInt8]? {
         switch self {
+        case .mounts: nil
         case .layer, .blob: TransferMessage.waiting.encoded()
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
             .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage:

@@ -24,6 +24,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case history
     /// Has a holder write layers to a cache outside the cluster.
     case cachePush
+    /// Versions of cache mounts.
+    case mounts
     /// Copies of clients' directories.
     case directories
     /// What a node keeps between builds: to tell or to remove it.
@@ -32,6 +34,7 @@ package enum PeerService: String, Sendable, CaseIterable {
     /// Whose turn it is when streams share a link.
     var priority: StreamPriority {
         switch self {
+        case .mounts: .control
         case .layer, .blob, .image: .pull
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage:

@@ -57,7 +57,7 @@ struct ConfigurationFile {
                         "name": .clusterName, "node-name": .name, "bind": .bind, "advertise": .advertise,
                         "join": .join, "key-file": .clusterKeyFile, "key-grace": .keyGrace,
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
-                        "packet-limit": .packetLimit,
+                        "packet-limit": .packetLimit, "local-cache-mounts": .localCacheMount,
                     ])
             default: unknown([key])
             }

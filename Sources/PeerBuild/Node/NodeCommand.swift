@@ -41,6 +41,8 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "OCI runtime; crun or runc in PATH by default.") var runtime: String?
     @Flag(help: "Keeps set-uid programs in steps, such as sudo, from gaining privileges.")
     var noNewPrivileges = false
+    @Option(help: "Id of a cache mount that stays on this node, or * for all; may be repeated.")
+    var localCacheMount: [String] = []
     @Option(help: "Network of steps: auto, bridge, host or none.") var networkMode: String?
     @Option(help: "IPv4 range of steps, such as 10.112.0.0/20; a free one by default.") var networkRange: String?
     @Option(help: "Disk space for all that is kept, such as 20GB or 60%.") var cacheMax: String?
@@ -78,7 +80,7 @@ struct NodeCommand: AsyncParsableCommand {
         for (key, text) in single { settings.set(key, text.map { [$0] } ?? [], origin: "--\(key.rawValue)") }
         let lists: [(NodeSettings.Key, [String])] = [
             (.addr, addr), (.advertise, advertise), (.join, join), (.label, label), (.platform, platform),
-            (.entitlement, allowInsecureEntitlement),
+            (.entitlement, allowInsecureEntitlement), (.localCacheMount, localCacheMount),
         ]
         for (key, texts) in lists { settings.set(key, texts, origin: "--\(key.rawValue)") }
         return settings

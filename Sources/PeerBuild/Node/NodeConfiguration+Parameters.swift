@@ -38,6 +38,7 @@ extension NodeConfiguration {
         parameters.runtimePath = runtime
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges
+        parameters.keepLocal(cacheMounts: localCacheMounts)
         parameters.networkMode = networkMode
         parameters.networkRange = networkRange
         parameters.devices = devices

@@ -78,6 +78,8 @@ struct NodeConfiguration: Sendable, Hashable {
     var provenanceDirectory: String?
     /// Whether set-uid programs in steps are kept from gaining privileges.
     var forbidsNewPrivileges = false
+    /// Ids of cache mounts that stay on this node; `*` at the end of one stands for any rest.
+    var localCacheMounts: [String] = []
     /// Which network steps get that ask for none in particular.
     var networkMode = StepNetworkMode.automatic
     /// Where steps have their addresses; nil takes a range that the machine has no other use for.

@@ -71,6 +71,10 @@ extension NodeSettings {
                     .advertise, result.advertise.joined(separator: ","),
                     "names more than \(NodeConfiguration.advertiseMax) addresses")
             }
+            result.localCacheMounts = texts(.localCacheMount) ?? []
+            for id in result.localCacheMounts where id.isEmpty || id.dropLast().contains("*") {
+                fault(.localCacheMount, id, "must be the id of a cache mount, with * only at its end")
+            }
             result.join = texts(.join) ?? []
             // A bare name is one with SRV records.
             for seed in result.join where seed.contains(":") || !Self.isDNSName(seed) {

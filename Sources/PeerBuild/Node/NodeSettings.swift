@@ -19,6 +19,7 @@ struct NodeSettings: Sendable {
         case cacheReserved = "cache-reserved"
         case cacheFreeMin = "cache-min-free"
         case noNewPrivileges = "no-new-privileges"
+        case localCacheMount = "local-cache-mount"
         case networkMode = "network-mode"
         case networkRange = "network-range"
         case mapBudget = "map-budget"
@@ -40,7 +41,7 @@ struct NodeSettings: Sendable {
 
         var isList: Bool {
             switch self {
-            case .addr, .advertise, .join, .label, .platform, .entitlement: true
+            case .addr, .advertise, .join, .label, .platform, .entitlement, .localCacheMount: true
             default: false
             }
         }

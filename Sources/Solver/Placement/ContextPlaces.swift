@@ -11,16 +11,11 @@ package enum ContextPlaces {
 
     /// The node that gets the copy of `home`; nil when there is no other.
     package static func keeper(of directory: Digest, home: PeerID, among members: [PeerID]) -> PeerID? {
-        ranked(members.filter { $0 != home }, for: directory).first
+        RendezvousHash.ranked(members.filter { $0 != home }, for: directory).first
     }
 
     /// The nodes that may have a copy, the likeliest first; the asking one may be among them.
     package static func candidates(for directory: Digest, among members: [PeerID]) -> [PeerID] {
-        Array(ranked(members, for: directory).prefix(askedMax))
-    }
-
-    private static func ranked(_ members: [PeerID], for directory: Digest) -> [PeerID] {
-        members.map { (weight: RendezvousHash.weight(of: $0, for: directory), id: $0) }
-            .sorted { ($0.weight, $0.id) > ($1.weight, $1.id) }.map(\.id)
+        Array(RendezvousHash.ranked(members, for: directory).prefix(askedMax))
     }
 }

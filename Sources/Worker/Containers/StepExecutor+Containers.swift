@@ -28,7 +28,8 @@ extension StepExecutor {
             if let tree { inputs.append(tree) }
             op.mounts.append(mount)
         }
-        let request = try await gather(op.withAbsoluteMounts, resources: nil, inputs: inputs, context: context)
+        let request = try await gather(
+            op.withAbsoluteMounts, resources: nil, inputs: inputs, context: context, isByHand: true)
         do {
             return try await BlockingThread.run { [self] in
                 try OperationError.ofOperation { try open(request, platform: wanted.platform, released) }
@@ -95,9 +96,5 @@ extension StepExecutor {
         specification.directory = directory
         specification.arguments = meta.args
         specification.environment = StepEnvironment.variables(meta, secrets: secrets, user: user)
-    }
-
-    func releaseCaches(of request: Request) {
-        releaseCaches(request.leases, at: request.caches, request.mounts, request.op.meta.args)
     }
 }

@@ -37,6 +37,8 @@ final class CacheMounts: Sendable {
     /// A directory that a step may use until it releases it.
     struct Lease: Sendable {
         let path: String
+        /// The build that has just begun the name anew: no step may fill the directory with older content.
+        let renewal: String?
         fileprivate let key: String
         fileprivate let index: Int
     }
@@ -55,6 +57,8 @@ final class CacheMounts: Sendable {
         var last = -1
         /// Builds that began it anew, the latest ones.
         var renewals: [String] = []
+        /// The last of them, until a step gives a directory back.
+        var renewal: String?
     }
 
     private struct State {
@@ -74,8 +78,13 @@ final class CacheMounts: Sendable {
 
     private let root: String
     private let state: Mutex<State>
+    private let setKeeper = Mutex<(any CacheMountKeeper)?>(nil)
 
-    private static let unfinishedPrefix = "new-"
+    /// Hears of all uses and removals; nil where there are no other nodes to think of.
+    var keeper: (any CacheMountKeeper)? { setKeeper.withLock { $0 } }
+
+    /// Directories whose names begin like this are removed at the next start.
+    static let unfinishedPrefix = "new-"
     /// An empty file that names a directory which was given up while steps used it.
     private static let retiredPrefix = "retired-"
     /// More builds at once without the cache than that, and one of them may find a volume that it had begun empty again.
@@ -106,6 +115,12 @@ final class CacheMounts: Sendable {
         self.state = Mutex(state)
     }
 
+    func keep(by keeper: any CacheMountKeeper) { setKeeper.withLock { $0 = keeper } }
+
+    func directory(at path: String) -> CacheMountDirectory {
+        CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))
+    }
+
     /// Takes a directory, waiting while a LOCKED one is in use.
     ///
     /// `build` names a build that ignores the cache: the first time that it comes, the directory is a new one, which stays.
@@ -124,6 +139,7 @@ final class CacheMounts: Sendable {
                 state.retired[lease.path] = users > 1 ? users - 1 : nil
                 return ([CheckedContinuation<Void, any Error>](), users == 1)
             }
+            state.volumes[lease.key]?.renewal = nil
             switch state.volumes[lease.key]?.uses[lease.index] {
             case .shared(let count) where count > 1: state.volumes[lease.key]?.uses[lease.index] = .shared(count - 1)
             default: state.volumes[lease.key]?.uses[lease.index] = nil
@@ -170,6 +186,7 @@ final class CacheMounts: Sendable {
                 return ([String](), [CheckedContinuation<Void, any Error>]())
             }
             volume.renewals = volume.renewals.suffix(Self.renewalsMax - 1) + [build]
+            volume.renewal = build
             var free: [String] = []
             for number in volume.first..<max(volume.first, volume.last + 1) {
                 let path = path(key, number)
@@ -195,7 +212,9 @@ final class CacheMounts: Sendable {
     private func marker(of path: String) -> String { "\(root)/\(Self.retiredPrefix)\(path.dropFirst(root.count + 1))" }
 
     private func discard(_ path: String) {
-        FileTree.remove(path)
+        keeper?.forget(directory(at: path))
+        // A crash must not leave half of it under its name.
+        if (try? directory(at: path).remove()) == nil { FileTree.remove(path) }
         unlink(marker(of: path))
     }
 
@@ -208,7 +227,7 @@ final class CacheMounts: Sendable {
             volume.uses[number] = use
             volume.last = max(volume.last, number)
             state.volumes[key] = volume
-            return Lease(path: path(key, number), key: key, index: number)
+            return Lease(path: path(key, number), renewal: volume.renewal, key: key, index: number)
         }
     }
 
@@ -280,11 +299,16 @@ extension CacheMounts {
         let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
         let isFree = state.withLock { state in
             // Under the lock, so that no step takes it now.
-            !Self.pathsInUse(state, path).contains(path(of: name))
-                && (rename(path(of: name), aside) == 0 || errno == ENOENT)
+            guard !Self.pathsInUse(state, path).contains(path(of: name)),
+                rename(path(of: name), aside) == 0 || errno == ENOENT
+            else { return false }
+            keeper?.forget(directory(at: path(of: name)))
+            return true
         }
-        if isFree { FileTree.remove(aside) }
-        return isFree
+        guard isFree else { return false }
+        FileTree.remove(aside)
+        keeper?.tidy()
+        return true
     }
 
     private static func pathsInUse(_ state: State, _ path: (String, Int) -> String) -> Set<String> {

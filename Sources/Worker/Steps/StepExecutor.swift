@@ -77,7 +77,9 @@ package final class StepExecutor: Sendable {
         try Emulation.check(platform)
         let request = try await gather(
             op.withAbsoluteMounts, resources: resources, inputs: inputs, context: context)
-        defer { releaseCaches(of: request) }
+        let start = ContinuousClock.now
+        var outcome = CacheMountOutcome.failed
+        defer { releaseCaches(of: request, outcome) }
         let cancellation = try CancellationSignal()
         let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
         return try await withTaskCancellationHandler {
@@ -98,6 +100,7 @@ package final class StepExecutor: Sendable {
             }
             accepted.finish()
             await serving
+            if case .success = result { outcome = .succeeded(.now - start) }
             return try result.get()
         } onCancel: {
             cancellation.raise()
@@ -124,13 +127,14 @@ package final class StepExecutor: Sendable {
         /// By position in `mounts`; several mounts may share one.
         var caches: [Int: CacheMounts.Lease] = [:]
         /// Each once.
-        var leases: [CacheMounts.Lease] = []
+        var heldCaches: [HeldCache] = []
         var devices = DeviceEdits()
         var context: OperationContext
     }
 
     func gather(
-        _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext
+        _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
+        isByHand: Bool = false
     ) async throws -> Request {
         var op = written
         // Relative destinations are below the working directory.
@@ -156,7 +160,7 @@ package final class StepExecutor: Sendable {
         }
         request.environmentSecrets = try await variables(of: op.secretenv, context)
         request.mounts = try await withoutMissingAgents(sorted, context)
-        try await acquireCaches(&request)
+        try await acquireCaches(&request, isByHand: isByHand)
         return request
     }
 
@@ -196,37 +200,6 @@ package final class StepExecutor: Sendable {
             kept.append(mount)
         }
         return kept
-    }
-
-    /// Takes each cache directory once, in an order that is the same for all steps: none waits for itself or in a circle.
-    private func acquireCaches(_ request: inout Request) async throws {
-        var wanted: [String: (request: CacheMounts.Request, positions: [Int])] = [:]
-        for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
-            guard mount.input < request.inputs.count else {
-                throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
-            }
-            let wish = CacheMounts.Request(
-                mount.cacheOpt, initial: mount.input >= 0 ? request.inputs[Int(mount.input)] : nil,
-                selector: mount.selector)
-            wanted[wish.key, default: (wish, [])].request.merge(wish)
-            wanted[wish.key]?.positions.append(position)
-        }
-        let context = request.context
-        let renewal = context.ignoresCache && !context.buildID.isEmpty ? context.buildID : nil
-        do {
-            for (_, (wish, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
-                let lease = try await WaitNotice.during(
-                    "waiting for the cache mount \(wish.id), which another step has locked", context.progress
-                ) { _ in
-                    try await caches.acquire(wish, renewedFor: renewal)
-                }
-                request.leases.append(lease)
-                for position in positions { request.caches[position] = lease }
-            }
-        } catch {
-            for lease in request.leases { caches.release(lease) }
-            throw error
-        }
     }
 
     /// Runs on a thread of its own.

@@ -1,0 +1,114 @@
+internal import ClusterModel
+internal import OCI
+internal import Peers
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+internal import Tasks
+internal import Worker
+
+/// Makes versions of the directories of cache mounts, and directories of versions; the caller has the mount's turn.
+struct MountCopies: Sendable {
+    /// A version takes at most this part of the disk: while the next one is taken, it is there four times.
+    static let diskPart: Int64 = 8
+
+    let fetcher: LayerFetcher
+    let disk: DiskKeeper
+    let layers: VersionLayers
+    /// Largest version, whatever the disk.
+    let bytesMax: Int64
+
+    private var snapshots: SnapshotStore { fetcher.snapshots }
+
+    /// Largest version that this node makes or takes.
+    var limit: Int64 { min(bytesMax, (DiskKeeper.space(at: snapshots.root)?.total ?? .max) / Self.diskPart) }
+
+    /// Makes a version of a directory that lacks one.
+    func commit(_ mount: KeptMount) async throws {
+        let (facts, snapshots, limit) = (mount.facts, snapshots, limit)
+        let previous = facts.state.version?.layer.id
+        let held = HeldLayers(snapshots)
+        defer { held.release() }
+        if let previous { _ = held.hold([previous]) }
+        let (scan, bytes) = try await Self.stoppably { isStopped in
+            let scan = try DirectoryScan(
+                of: mount.directory.path, known: facts.digests, bytesMax: limit, entriesMax: MountVersion.entriesMax,
+                isStopped: isStopped)
+            return (scan, snapshots.bytesToCopy(scan, after: previous))
+        }
+        if !snapshots.contains(scan.layer.id) {
+            try await makeRoom(for: bytes)
+            try await Self.stoppably { try snapshots.copyIn(scan, after: previous, isStopped: $0) }
+        }
+        guard held.hold([scan.layer.id]) else { throw SnapshotError.unknownLayer(scan.layer.id) }
+        // If the directory was removed meanwhile, the layer may lack files, and is nobody's version.
+        mount.change {
+            $0.state.committed(scan.layer, entries: scan.entries)
+            ($0.digests, $0.refusal) = (scan.digests, nil)
+        }
+        if mount.facts.isGone { layers.discard(scan.layer.id) }
+    }
+
+    /// Replaces an idle directory by a version of this node or of `holders`; after an error it is as it was, or missing.
+    func take(_ version: MountVersion, from holders: [PeerID], into mount: KeptMount) async throws {
+        let (layer, snapshots, known) = (version.layer, snapshots, mount.facts.digests)
+        guard layer.bytes <= limit else {
+            throw VertexFailure("it has \(layer.bytes) bytes, and this node takes \(limit) at most")
+        }
+        let held = HeldLayers(snapshots)
+        defer { held.release() }
+        // A pull verifies what it brings.
+        let wasHere = held.hold([layer.id])
+        if !wasHere {
+            let reading = TreeReading(tree: .init(chain: LayerChain([layer]), holders: holders), selections: nil)
+            let late = VertexFailure("it did not arrive within \(version.fetchLimit.components.seconds) s")
+            try await withTimeLimit(version.fetchLimit, orThrow: late) { _ = try await fetcher.hold(reading, in: held) }
+        }
+        do {
+            if !wasHere { try await makeRoom(for: layer.bytes) }
+            let digests = try await Self.stoppably { isStopped in
+                let directory = mount.directory
+                let old = try? DirectoryScan(
+                    of: directory.path, known: known, bytesMax: 2 * limit, entriesMax: MountVersion.entriesMax,
+                    isStopped: isStopped)
+                try directory.replace {
+                    try snapshots.copyOut(layer.id, to: $0, reusing: old, verifies: wasHere, isStopped: isStopped)
+                }
+                return try? snapshots.digests(ofCopy: directory.path, of: layer.id)
+            }
+            mount.change {
+                $0.state.took(version)
+                ($0.digests, $0.refusal) = (digests ?? FileDigests(), nil)
+            }
+        } catch {
+            if !wasHere { layers.discard(layer.id) }
+            throw error
+        }
+    }
+
+    /// Whether a layer of this node differs from its manifest; reads all of it.
+    func isDamaged(_ layer: Digest) async -> Bool {
+        (try? await BlockingThread.run { try LayerInspector(of: snapshots).verify(layer).isEmpty }) != true
+    }
+
+    /// Steps need the disk more than copies do: a copy leaves as much as it takes.
+    private func makeRoom(for bytes: Int64) async throws {
+        await disk.makeRoom(for: bytes)
+        guard let free = DiskKeeper.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
+        throw VertexFailure("a copy takes \(bytes) bytes, and the disk has only \(free) free")
+    }
+
+    /// Runs work on a thread; its argument tells whether this task was cancelled.
+    private static func stoppably<Value: Sendable>(
+        _ work: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
+    ) async throws -> Value {
+        let stop = Stop()
+        return try await withTaskCancellationHandler {
+            try await BlockingThread.run { try work { stop.isRaised.load(ordering: .relaxed) } }
+        } onCancel: {
+            stop.isRaised.store(true, ordering: .relaxed)
+        }
+    }
+
+    private final class Stop: Sendable { let isRaised = Atomic(false) }
+}

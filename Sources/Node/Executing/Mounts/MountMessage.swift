@@ -1,0 +1,66 @@
+internal import ClusterModel
+internal import OCI
+internal import Solver
+
+/// A message about a cache mount; on the wire it follows the name of the mount in the cluster.
+enum MountMessage: Hashable, Sendable {
+    /// Which versions do you have, or know of? `offers` answers, maybe after some `committing`.
+    case find
+    /// This is my newest version; nothing answers.
+    case tell(MountVersion?)
+    /// This layer did not arrive from you: check it; nothing answers.
+    case doubt(Digest)
+    /// A version is being made.
+    case committing
+    case offers([MountOffer])
+
+    func encoded(about mount: Digest) -> [UInt8] {
+        var writer = ByteWriter()
+        writer.append(contentsOf: mount.bytes)
+        switch self {
+        case .find: writer.append(UInt8(1))
+        case .tell(let version):
+            writer.append(UInt8(2))
+            version?.encode(to: &writer)
+        case .doubt(let layer):
+            writer.append(UInt8(3))
+            writer.append(contentsOf: layer.bytes)
+        case .committing: writer.append(UInt8(4))
+        case .offers(let offers):
+            writer.append(UInt8(5))
+            writer.appendVarint(offers.count)
+            for offer in offers {
+                writer.append(offer.holder.rawValue)
+                offer.version.encode(to: &writer)
+            }
+        }
+        return writer.bytes
+    }
+
+    static func decode(_ bytes: [UInt8]) throws(CodecError) -> (mount: Digest, message: MountMessage) {
+        var reader = ByteReader(bytes)
+        let mount = try digest(&reader)
+        let message: MountMessage
+        switch try reader.read(UInt8.self) {
+        case 1: message = .find
+        case 2: message = .tell(reader.remaining > 0 ? try MountVersion(from: &reader) : nil)
+        case 3: message = .doubt(try digest(&reader))
+        case 4: message = .committing
+        case 5:
+            var offers: [MountOffer] = []
+            for _ in 0..<(try reader.readVarint("offers", limit: 2 * MountRegister.holdersMax)) {
+                let holder = PeerID(rawValue: try reader.read())
+                offers.append(MountOffer(try MountVersion(from: &reader), at: holder))
+            }
+            message = .offers(offers)
+        default: throw .invalid(field: "message about a cache mount")
+        }
+        try reader.finish()
+        return (mount, message)
+    }
+
+    private static func digest(_ reader: inout ByteReader) throws(CodecError) -> Digest {
+        if let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) { return digest }
+        throw .truncated
+    }
+}

@@ -1,0 +1,21 @@
+/// An operator's choices about the cache mounts of the cluster.
+package struct MountSettings: Sendable, Hashable {
+    /// Ids of mounts that this node neither gives, takes nor locks in the cluster; `*` at the end stands for any rest.
+    package var local: [String] = []
+    /// Bytes of the largest version: a step waits for the copy of the step before it, here for a minute or two.
+    package var bytesMax: Int64 = 16 << 30
+
+    /// Shares all mounts.
+    package init() {}
+
+    /// Whether the mount with this id belongs to the cluster.
+    ///
+    /// The Dockerfile frontend puts a namespace and a slash before the id that people write; both forms count.
+    func isShared(_ id: String) -> Bool {
+        guard id.utf8.count <= KeptMount.idBytesMax else { return false }
+        let forms = [id[...], id.drop { $0 != "/" }.dropFirst()]
+        return !local.contains { pattern in
+            forms.contains { pattern.hasSuffix("*") ? $0.hasPrefix(pattern.dropLast()) : $0 == pattern }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+internal import CLinux
+internal import Files
+internal import Glibc
+
+/// One directory of a cache mount, which is replaced whole or not at all.
+package struct CacheMountDirectory: Sendable, Hashable {
+    /// The note is an attribute of the directory: it changes in one go, goes with the directory, and steps do not see it.
+    private static let attribute = "trusted.peerbuild.mount"
+    private static let noteBytesMax = 2_048
+
+    let root: String
+    /// The key of its mount, a dash and a number.
+    package let name: String
+
+    package var path: String { "\(root)/\(name)" }
+    /// The key of its mount, as in `CacheMountUse`.
+    package var key: String { String(name.prefix { $0 != "-" }) }
+
+    /// Whether it exists, as a directory.
+    package var isThere: Bool {
+        var status = stat()
+        return lstat(path, &status) == 0 && status.st_mode & S_IFMT == S_IFDIR
+    }
+
+    /// The last note that was written; empty when there is none.
+    package var note: [UInt8] {
+        [UInt8](unsafeUninitializedCapacity: Self.noteBytesMax) { buffer, count in
+            count = max(0, linux_lgetxattr(path, Self.attribute, buffer.baseAddress, Self.noteBytesMax))
+        }
+    }
+
+    /// Writes a note of up to 2,048 bytes; if the disk refuses, the directory has no note rather than an old one.
+    package func write(note: [UInt8]) {
+        guard note.withUnsafeBytes({ linux_lsetxattr(path, Self.attribute, $0.baseAddress, $0.count) }) != 0 else {
+            return
+        }
+        _ = linux_lremovexattr(path, Self.attribute)
+    }
+
+    /// Puts a directory that `fill` has filled in its place; no step may use it meanwhile.
+    ///
+    /// After an error or a crash the old directory is there, or the new one, or none; the next start removes the rest.
+    package func replace(fill: (_ path: String) throws -> Void) throws {
+        let new = "\(root)/\(CacheMounts.unfinishedPrefix)next-\(name)"
+        FileTree.remove(new)
+        defer { FileTree.remove(new) }
+        guard mkdir(new, 0o700) == 0 else { throw SystemError("mkdir", new, code: errno) }
+        try fill(new)
+        try remove()
+        guard rename(new, path) == 0 else { throw SystemError("rename", new, code: errno) }
+    }
+
+    /// Removes it, whole or not at all; no step may use it meanwhile.
+    package func remove() throws {
+        let old = "\(root)/\(CacheMounts.unfinishedPrefix)last-\(name)"
+        FileTree.remove(old)
+        guard rename(path, old) == 0 || errno == ENOENT else { throw SystemError("rename", path, code: errno) }
+        FileTree.remove(old)
+    }
+}
