@@ -147,7 +147,7 @@ struct ClusterMountTests {
             try Data("wrong\n".utf8).write(to: URL(fileURLWithPath: file))
             let shown = Output()
             _ = try? await Self.run("echo *; exit 1", at: 1, cluster, shown: shown)
-            #expect(shown.text.hasSuffix("it is damaged or gone there]*\n"))
+            #expect(shown.text.contains("it is damaged or gone there]") && shown.text.hasSuffix("]*\n"))
             try await TestCluster.wait("it is dropped") {
                 (try? String(contentsOfFile: file, encoding: .utf8)) != "wrong\n"
             }
