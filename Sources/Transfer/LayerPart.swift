@@ -18,8 +18,20 @@ package struct LayerPart: Sendable {
 
     /// The footprint must be of a tree with this layer.
     package init(of whole: LayerManifest, _ footprint: TreeFootprint) throws(ManifestError) {
+        try self.init(of: whole, entries: whole.entries.filter(footprint.includes))
+    }
+
+    /// The directories of `whole`, and those of its files that `old` does not have with equal path, content and metadata.
+    package init(of whole: LayerManifest, beyond old: LayerManifest) throws(ManifestError) {
+        let entries = whole.entries.filter { entry in
+            if case .file = entry.kind { old.entry(at: entry.path) != entry } else { entry.isDirectory }
+        }
+        try self.init(of: whole, entries: entries)
+    }
+
+    private init(of whole: LayerManifest, entries: [LayerEntry]) throws(ManifestError) {
         self.whole = whole.id
-        manifest = try LayerManifest(entries: whole.entries.filter(footprint.includes))
+        manifest = try LayerManifest(entries: entries)
         leftOutBytes = whole.contentBytes - manifest.contentBytes
         wholeTable = ChunkTable(whole)
         var known: [ChunkTable.Key: Int] = [:]

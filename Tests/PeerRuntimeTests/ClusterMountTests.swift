@@ -25,6 +25,19 @@ struct ClusterMountTests {
         func add(_ more: String) { kept.withLock { $0 += more } }
     }
 
+    /// A cluster whose nodes take no spares unless `change` says so.
+    private static func with(
+        _ count: Int, change: (inout NodeParameters) -> Void = { _ in },
+        _ body: @Sendable (TestCluster) async throws -> Void
+    ) async throws {
+        try await TestCluster.with(
+            count,
+            change: {
+                $0.mounts.spareDelay = .seconds(3_600)
+                change(&$0)
+            }, body)
+    }
+
     /// Runs a step at a node with the mount at `/c`; returns its output, and adds its progress to `shown`.
     @discardableResult
     private static func run(
@@ -64,12 +77,13 @@ struct ClusterMountTests {
     @Test func `a mount arrives with all metadata, then only its changes, and du and prune take in its version`()
         async throws
     {
-        try await TestCluster.with(2) { cluster in
+        try await Self.with(2) { cluster in
             let list = "busybox find . | busybox sort | busybox xargs busybox stat -c '%N %F %a %u %h %y'; cat a"
             let made = try await Self.run(
                 """
                 echo 1 > a; busybox ln a b; busybox ln -s a s; busybox mkfifo f; echo > .wh.a; busybox mkdir d
-                busybox head -c 2000000 /dev/urandom > d/big; busybox chown 7 . d; busybox chmod 2555 d; \(list)
+                busybox head -c 2000000 /dev/urandom > d/big; busybox cp d/big d/more
+                busybox head -c 999999 d/big >> d/more; busybox chown 7 . d; busybox chmod 2555 d; \(list)
                 """, at: 0, cluster)
             #expect(try await Self.run(list, at: 1, cluster) == made)
             // In place, which must not reach the version that it came from.
@@ -78,7 +92,7 @@ struct ClusterMountTests {
             let node = cluster.nodes[0]
             let (layer, usage) = (try await Self.version(at: node), try await Self.mounts(of: node))
             let pulled = await node.counters().layerBytesPulled
-            #expect(pulled < 300_000 && usage.count == 1 && usage[0].size > 4_000_000)
+            #expect(pulled < 300_000 && usage.count == 1 && usage[0].size > 9_000_000)
             try await node.removeUsage(usage) { _ in }
             try await TestCluster.wait("the versions are gone") { node.stores.snapshots.totals.layers == 1 }
             #expect(!node.stores.snapshots.contains(layer))
@@ -86,7 +100,7 @@ struct ClusterMountTests {
     }
 
     @Test func `files of failed, cancelled and running steps reach no other node`() async throws {
-        try await TestCluster.with(2) { cluster in
+        try await Self.with(2) { cluster in
             _ = try? await Self.run("echo > first; exit 1", at: 0, cluster)
             try await Self.run("echo 1 > good", at: 0, cluster)
             _ = try? await Self.run("echo 2 >> good; echo > failed; exit 1", at: 0, cluster)
@@ -109,7 +123,7 @@ struct ClusterMountTests {
     }
 
     @Test func `steps of three nodes with a locked mount each see all before them`() async throws {
-        try await TestCluster.with(3) { cluster in
+        try await Self.with(3) { cluster in
             let counts = try await withThrowingTaskGroup(of: String.self) { group in
                 for number in 0..<6 {
                     group.addTask {
@@ -124,7 +138,7 @@ struct ClusterMountTests {
 
     @Test func `a build without the cache begins anew once, and local mounts neither come nor go`() async throws {
         let local: (inout NodeParameters) -> Void = { if $0.name == "n1" { $0.keepLocal(cacheMounts: ["own*"]) } }
-        try await TestCluster.with(2, change: local) { cluster in
+        try await Self.with(2, change: local) { cluster in
             let seen = [
                 try await Self.run("echo > old; echo *", at: 0, cluster),
                 try await Self.run("echo > older; echo *", at: 0, cluster),
@@ -140,7 +154,7 @@ struct ClusterMountTests {
     }
 
     @Test func `a damaged version is made again, and a huge mount stays, each with a word`() async throws {
-        try await TestCluster.with(3, change: { $0.mounts.bytesMax = 1_000 }) { cluster in
+        try await Self.with(3, change: { $0.mounts.bytesMax = 1_000 }) { cluster in
             try await Self.run("echo right > f", at: 0, cluster)
             let layer = try await Self.version(at: cluster.nodes[0])
             let file = cluster.nodes[0].stores.snapshots.contentPath(of: layer) + "/f"
@@ -161,7 +175,7 @@ struct ClusterMountTests {
     }
 
     @Test func `a single node makes no version, and keeps the files of a failed step`() async throws {
-        try await TestCluster.with(1) { cluster in
+        try await Self.with(1) { cluster in
             try await Self.run("echo > a", at: 0, cluster)
             _ = try? await Self.run("echo > b; exit 1", at: 0, cluster)
             #expect(try await Self.run("echo *", at: 0, cluster) == "a b\n")
@@ -186,8 +200,19 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a silent node is named and left out`() async throws {
-        try await TestCluster.with(2) { cluster in
+    @Test func `an idle node takes spares that outlive their holder, and a silent node is left out`() async throws {
+        try await Self.with(2, change: { $0.mounts.spareDelay = .zero }) { cluster in
+            for script in ["busybox head -c 9999 /dev/urandom > a", "echo > b"] {
+                try await Self.run(script, at: 0, cluster)
+                let layer = try await Self.version(at: cluster.nodes[0])
+                try await TestCluster.wait("the spare is there") {
+                    cluster.nodes[1].executing.mounts.versions.values.contains(layer)
+                }
+            }
+            try await cluster.nodes[0].removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
+            let shown = Output()
+            try await Self.run("echo *", at: 1, cluster, shown: shown)
+            #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("fetching"))
             let members = cluster.nodes[0].cluster.livePeers
             let found = await MountPeers(dialer: SilentPeers(members)).find(Digest.of([1]))
             #expect(found.offers.isEmpty && found.silent == members.map(\.id))
@@ -199,6 +224,7 @@ struct ClusterMountTests {
         let offers = [MountOffer(version, at: PeerID(rawValue: 5))]
         for message: MountMessage in [
             .find, .tell(nil), .tell(version), .doubt(.of([6])), .committing, .offers(offers),
+            .spare(.init(key: Digest.of([7]).hex, id: "/c", version: version)),
         ] {
             let bytes = message.encoded(about: .of([1]))
             let matches = (0...bytes.count).filter {

@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
 package import OCI
-internal import Transfer
+package import Transfer
 
 /// Layers as copies of directories whose files are written to in place: a directory never shares a file with a layer.
 extension SnapshotStore {
@@ -21,16 +21,25 @@ extension SnapshotStore {
     package func copyIn(
         _ scan: DirectoryScan, after previous: Digest?, isStopped: @escaping @Sendable () -> Bool
     ) throws {
-        guard !contains(scan.manifest.id) else { return }
+        try copyIn(scan.manifest, from: scan.path, after: previous, isStopped: isStopped)
+    }
+
+    /// Makes the layer of a manifest from the files in `source`, which may lack those that `previous` has unchanged.
+    ///
+    /// In all else as for a scan.
+    package func copyIn(
+        _ whole: LayerManifest, from source: String, after previous: Digest?, isStopped: @escaping @Sendable () -> Bool
+    ) throws {
+        guard !contains(whole.id) else { return }
         let staging = try makeStaging()
         defer { staging.remove() }
-        var copy = TreeCopy(manifest: scan.manifest, source: scan.path, isStopped: isStopped)
+        var copy = TreeCopy(manifest: whole, source: source, isStopped: isStopped)
         if let previous, let old = try? manifest(of: previous) {
             copy.donor = (old, contentPath(of: previous))
             noteLinks(to: previous)
         }
         try copy.make(in: staging.layer.contentPath)
-        try sealSoon(staging.layer, as: scan.manifest)
+        try sealSoon(staging.layer, as: whole)
     }
 
     /// Copies a layer that the caller has pinned into the empty directory `path`.

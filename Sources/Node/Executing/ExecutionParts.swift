@@ -100,9 +100,9 @@ package struct ExecutionParts: Sendable {
         trial = StepTrial(steps: steps, snapshots: snapshots)
         fitness = StepFitness(logger: logger) { [trial] in try await trial.run() }
         board = ClaimBoard()
-        mounts = steps.keepCacheMounts { [fetcher, disk, board] in
+        mounts = steps.keepCacheMounts { [fetcher, disk, slots, board] in
             ClusterMounts(
-                $0, settings.mounts, fetcher: fetcher, disk: disk,
+                $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
                 claims: Claims(board: board, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
         }
         executor = Executor(

@@ -97,6 +97,11 @@ package struct MountState: Hashable, Sendable {
         return other.rank > stamp.rank || (condition == .spoiled && other.rank == stamp.rank)
     }
 
+    /// Whether a version may replace the directory though no step asks for it: the node loses no work by that.
+    package func takesSpare(_ spare: MountVersion) -> Bool {
+        isIdle && condition == .same && spare.stamp.rank > stamp.rank
+    }
+
     /// Notes that the idle directory is a copy of `version` now.
     package mutating func took(_ version: MountVersion) {
         self = MountState()

@@ -26,6 +26,14 @@ package enum CacheMountOutcome: Sendable {
     case unused
 }
 
+/// The directories of cache mounts, for a keeper.
+package struct CacheMountShelf: Sendable {
+    /// Those that were there at the start.
+    package let directories: [CacheMountDirectory]
+    /// Leases the directory that the next step with a key would get, until `giveBack`; nil while a step uses the mount.
+    package let borrow: @Sendable (_ key: String) -> (CacheMountDirectory, giveBack: @Sendable () -> Void)?
+}
+
 /// Keeps the directories of cache mounts in step with those of other nodes; the node implements it.
 package protocol CacheMountKeeper: Sendable {
     /// Waits for a `locked` mount at other nodes; the result gives it back, and is called once, after `leave`.

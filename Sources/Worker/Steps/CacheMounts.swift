@@ -220,9 +220,13 @@ final class CacheMounts: Sendable {
 
     // MARK: Taking
 
-    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt) -> Lease? {
+    /// Takes the first directory of a name as a SHARED user, unless the name has a user or is about to get one.
+    func takeUnused(_ key: String) -> Lease? { take(key, .shared, onlyUnused: true) }
+
+    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt, onlyUnused: Bool = false) -> Lease? {
         state.withLock { state in
             var volume = state.volumes[key] ?? Volume()
+            guard !onlyUnused || (volume.uses.isEmpty && volume.renewal == nil) else { return nil }
             guard let (number, use) = Self.choose(volume, sharing) else { return nil }
             volume.uses[number] = use
             volume.last = max(volume.last, number)

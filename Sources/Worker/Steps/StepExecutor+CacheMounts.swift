@@ -33,10 +33,13 @@ extension StepExecutor {
     package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
 
     /// Lets a keeper see every use of a cache mount; call it before the first step.
-    ///
-    /// `make` gets the directories that are there.
-    package func keepCacheMounts<Keeper: CacheMountKeeper>(by make: ([CacheMountDirectory]) -> Keeper) -> Keeper {
-        let keeper = make(caches.kept().map { caches.directory(at: caches.path(of: $0.name)) })
+    package func keepCacheMounts<Keeper: CacheMountKeeper>(by make: (CacheMountShelf) -> Keeper) -> Keeper {
+        let directories = caches.kept().map { caches.directory(at: caches.path(of: $0.name)) }
+        let shelf = CacheMountShelf(directories: directories) { [weak caches] key in
+            guard let caches, let lease = caches.takeUnused(key) else { return nil }
+            return (caches.directory(at: lease.path), { caches.release(lease) })
+        }
+        let keeper = make(shelf)
         caches.keep(by: keeper)
         return keeper
     }

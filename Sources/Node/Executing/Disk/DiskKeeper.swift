@@ -140,7 +140,8 @@ package actor DiskKeeper {
         return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
     }
 
-    private func lacksRoom(for bytes: Int64) -> Bool {
+    /// Whether something would have to go before `bytes` are written.
+    func lacksRoom(for bytes: Int64) -> Bool {
         guard account != nil, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
         let ceiling = limits.ceiling(on: total, share: gauge.total(whenFree: free).map { $0 + free } ?? total)
         return gauge.needsCollection(for: bytes, free: free, below: ceiling, now: Self.now)

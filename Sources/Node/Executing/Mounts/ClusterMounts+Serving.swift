@@ -20,6 +20,9 @@ extension ClusterMounts {
             try await stream.send(MountMessage.offers(offers(of: name) + peers.heard(of: name)).encoded(about: name))
         case .tell(let version): peers.note(version, of: name, at: peer)
         case .doubt(let layer): jobs.start { await self.check(layer) }
+        case .spare(let spare):
+            // A node of another architecture has another name for it.
+            if MountPeers.name(of: spare.key) == name { spares.accept(spare, from: peer, into: self) }
         case .committing, .offers: throw PeerCallError.malformed("an answer instead of a question")
         }
         await stream.finish()

@@ -25,6 +25,7 @@ package final class ClusterMounts: CacheMountKeeper {
     let dialer: any PeerDialer
     let peers: MountPeers
     let copies: MountCopies
+    let spares: MountSpares
     let jobs: Jobs
     let logger: Logger
     private let claims: Claims
@@ -32,8 +33,8 @@ package final class ClusterMounts: CacheMountKeeper {
     private let kept: Mutex<[CacheMountDirectory: KeptMount]>
 
     init(
-        _ directories: [CacheMountDirectory], _ settings: MountSettings, fetcher: LayerFetcher, disk: DiskKeeper,
-        claims: Claims, jobs: Jobs, logger: Logger
+        _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: DiskKeeper,
+        slots: Slots, claims: Claims, jobs: Jobs, logger: Logger
     ) {
         self.settings = settings
         self.claims = claims
@@ -44,9 +45,10 @@ package final class ClusterMounts: CacheMountKeeper {
         let layers = VersionLayers(fetcher.snapshots)
         self.layers = layers
         copies = MountCopies(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
-        let mounts = directories.map { KeptMount($0, layers: layers) }
+        spares = MountSpares(shelf: shelf) { slots.current.running == 0 }
+        let mounts = shelf.directories.map { KeptMount($0, layers: layers) }
         for mount in mounts where !settings.isShared(mount.facts.id) { mount.change { $0.state.dropVersion() } }
-        kept = Mutex(Dictionary(uniqueKeysWithValues: zip(directories, mounts)))
+        kept = Mutex(Dictionary(uniqueKeysWithValues: zip(shelf.directories, mounts)))
     }
 
     /// The layer of each directory's version, by the directory's name: it counts and goes with the directory.
@@ -55,6 +57,15 @@ package final class ClusterMounts: CacheMountKeeper {
     }
 
     var all: [KeptMount] { kept.withLock { Array($0.values) } }
+
+    /// The state of a directory that the caller has leased.
+    func mount(of directory: CacheMountDirectory) -> KeptMount {
+        kept.withLock { kept in
+            let mount = kept[directory] ?? KeptMount(directory, layers: layers)
+            kept[directory] = mount
+            return mount
+        }
+    }
 
     /// Whether the mount is exchanged with other nodes now.
     func isExchanged(_ id: String) -> Bool { settings.isShared(id) && !dialer.livePeers.isEmpty }
@@ -87,11 +98,7 @@ package final class ClusterMounts: CacheMountKeeper {
     package func enter(
         _ directory: CacheMountDirectory, _ use: CacheMountUse, _ progress: @escaping OperationContext.Progress
     ) async throws {
-        let mount = kept.withLock { kept in
-            let mount = kept[directory] ?? KeptMount(directory, layers: layers)
-            kept[directory] = mount
-            return mount
-        }
+        let mount = mount(of: directory)
         let step = MountState.Step(use)
         let reason = "waiting for the cache mount \(use.id), which is being saved or fetched for another step"
         try await WaitNotice.during(reason, progress) { isOver in
@@ -111,8 +118,14 @@ package final class ClusterMounts: CacheMountKeeper {
     /// Notes the outcome; the version is made beside the rest of the build.
     package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse, _ outcome: CacheMountOutcome) {
         guard let mount = kept.withLock({ $0[directory] }) else { return }
-        mount.change { $0.state.leave(MountState.Step(use), MountState.Outcome(outcome)) }
-        jobs.start { await self.settle(mount) }
+        mount.change {
+            $0.state.leave(MountState.Step(use), MountState.Outcome(outcome))
+            $0.left = .now
+        }
+        jobs.start { [self] in
+            await settle(mount)
+            if isExchanged(use.id) { spares.offer(mount, of: self) }
+        }
     }
 
     /// Lets go of the directory's version, and of one that is being made.
@@ -131,6 +144,10 @@ package final class ClusterMounts: CacheMountKeeper {
     func settle(_ mount: KeptMount) async {
         if mount.facts.state.lacksVersion { try? await mount.inTurn { await commit(mount) } }
         if isExchanged(mount.facts.id) { await peers.tell(offers(of: mount.name).first?.version, of: mount.name) }
+        await tidyAside()
+    }
+
+    func tidyAside() async {
         if layers.hasLoose { try? await BlockingThread.run { self.tidy() } }
     }
 
@@ -176,7 +193,7 @@ package final class ClusterMounts: CacheMountKeeper {
             mount.change { if $0.state.version?.layer.id == layer { $0.state.dropVersion() } }
             mount.forgetDigests()
         }
-        try? await BlockingThread.run { self.tidy() }
+        await tidyAside()
     }
 }
 

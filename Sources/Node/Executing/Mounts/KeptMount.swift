@@ -23,6 +23,8 @@ final class KeptMount: Sendable {
         var digests = FileDigests()
         /// Why no version was made, and when the next try is due.
         var refusal: (reason: String, until: ContinuousClock.Instant)?
+        /// When a step last left it.
+        var left: ContinuousClock.Instant?
         /// The directory is being removed; its path may be another one's.
         var isGone = false
     }
@@ -112,7 +114,11 @@ final class VersionLayers: Sendable {
     var hasLoose: Bool { loose.withLock { !$0.isEmpty } }
 
     /// False when the layer is not here.
-    func keep(_ layer: Digest) -> Bool { (try? snapshots.pin([layer])) != nil }
+    func keep(_ layer: Digest) -> Bool {
+        guard (try? snapshots.pin([layer])) != nil else { return false }
+        loose.withLock { $0.removeAll { $0 == layer } }
+        return true
+    }
 
     func letGo(_ layer: Digest) {
         snapshots.unpin([layer])

@@ -5,9 +5,12 @@ internal import Snapshots
 internal import Solver
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 internal import Worker
 
-/// Makes versions of the directories of cache mounts, and directories of versions; the caller has the mount's turn.
+/// Makes versions of the directories of cache mounts, and directories of versions.
+///
+/// The caller of a method that gets a mount has that mount's turn.
 struct MountCopies: Sendable {
     /// A version takes at most this part of the disk: while the next one is taken, it is there four times.
     static let diskPart: Int64 = 8
@@ -51,38 +54,82 @@ struct MountCopies: Sendable {
 
     /// Replaces an idle directory by a version of this node or of `holders`; after an error it is as it was, or missing.
     func take(_ version: MountVersion, from holders: [PeerID], into mount: KeptMount) async throws {
-        let (layer, snapshots, known) = (version.layer, snapshots, mount.facts.digests)
-        guard layer.bytes <= limit else {
-            throw VertexFailure("it has \(layer.bytes) bytes, and this node takes \(limit) at most")
-        }
+        let (layer, previous) = (version.layer, mount.facts.state.version?.layer.id)
         let held = HeldLayers(snapshots)
         defer { held.release() }
-        // A pull verifies what it brings.
-        let wasHere = held.hold([layer.id])
-        if !wasHere {
-            let reading = TreeReading(tree: .init(chain: LayerChain([layer]), holders: holders), selections: nil)
-            let late = VertexFailure("it did not arrive within \(version.fetchLimit.components.seconds) s")
-            try await withTimeLimit(version.fetchLimit, orThrow: late) { _ = try await fetcher.hold(reading, in: held) }
-        }
+        let wasHere = snapshots.contains(layer.id)
+        let late = VertexFailure("it did not arrive within \(version.fetchLimit.components.seconds) s")
         do {
-            if !wasHere { try await makeRoom(for: layer.bytes) }
-            let digests = try await Self.stoppably { isStopped in
-                let directory = mount.directory
-                let old = try? DirectoryScan(
-                    of: directory.path, known: known, bytesMax: 2 * limit, entriesMax: MountVersion.entriesMax,
-                    isStopped: isStopped)
-                try directory.replace {
-                    try snapshots.copyOut(layer.id, to: $0, reusing: old, verifies: wasHere, isStopped: isStopped)
-                }
-                return try? snapshots.digests(ofCopy: directory.path, of: layer.id)
+            let isVerified = try await withTimeLimit(version.fetchLimit, orThrow: late) {
+                try await bring(layer, from: holders, after: previous, by: fetcher, in: held)
             }
-            mount.change {
-                $0.state.took(version)
-                ($0.digests, $0.refusal) = (digests ?? FileDigests(), nil)
-            }
+            // Unchanged files stay where they are.
+            try await makeRoom(for: layer.bytes - (mount.facts.state.version?.layer.bytes ?? 0))
+            try await restore(version, into: mount, verifies: !isVerified)
         } catch {
             if !wasHere { layers.discard(layer.id) }
             throw error
+        }
+    }
+
+    /// Makes a version's layer local and holds it; returns whether all its bytes were verified just now.
+    func bring(
+        _ layer: LayerDescriptor, from holders: [PeerID], after previous: Digest?, by fetcher: LayerFetcher,
+        in held: HeldLayers
+    ) async throws -> Bool {
+        if held.hold([layer.id]) { return false }
+        guard layer.bytes <= limit else {
+            throw VertexFailure("it has \(layer.bytes) bytes, and this node takes \(limit) at most")
+        }
+        if let previous, held.hold([previous]) {
+            do {
+                try await bringChanges(of: layer, from: holders, after: previous, by: fetcher)
+                if held.hold([layer.id]) { return false }
+            } catch is SnapshotError {
+                // The version before is damaged; a whole pull verifies each chunk that it takes from there.
+            }
+        }
+        let reading = TreeReading(tree: .init(chain: LayerChain([layer]), holders: holders), selections: nil)
+        _ = try await fetcher.hold(reading, in: held)
+        return true
+    }
+
+    /// Makes a layer of its changed files and of links into the version before: a whole pull would write every file again.
+    private func bringChanges(
+        of layer: LayerDescriptor, from holders: [PeerID], after previous: Digest, by fetcher: LayerFetcher
+    ) async throws {
+        let (whole, snapshots) = (try await fetcher.manifest(of: layer, from: holders), snapshots)
+        let part = try await BlockingThread.runPooled {
+            try LayerPart(of: whole, beyond: snapshots.manifest(of: previous))
+        }
+        guard part.manifest.contentBytes < part.leftOutBytes else { return }
+        let held = HeldLayers(snapshots)
+        defer {
+            held.release()
+            layers.discard(part.manifest.id)
+        }
+        try await fetcher.pull(part, from: holders)
+        guard held.hold([part.manifest.id]) else { return }
+        let source = snapshots.contentPath(of: part.manifest.id)
+        try await Self.stoppably { try snapshots.copyIn(whole, from: source, after: previous, isStopped: $0) }
+    }
+
+    /// Replaces an idle directory by a version whose layer the caller holds; after an error it is as it was, or missing.
+    func restore(_ version: MountVersion, into mount: KeptMount, verifies: Bool) async throws {
+        let (layer, snapshots, known, limit) = (version.layer.id, snapshots, mount.facts.digests, limit)
+        let digests = try await Self.stoppably { isStopped in
+            let directory = mount.directory
+            let old = try? DirectoryScan(
+                of: directory.path, known: known, bytesMax: 2 * limit, entriesMax: MountVersion.entriesMax,
+                isStopped: isStopped)
+            try directory.replace {
+                try snapshots.copyOut(layer, to: $0, reusing: old, verifies: verifies, isStopped: isStopped)
+            }
+            return try? snapshots.digests(ofCopy: directory.path, of: layer)
+        }
+        mount.change {
+            $0.state.took(version)
+            ($0.digests, $0.refusal) = (digests ?? FileDigests(), nil)
         }
     }
 
@@ -93,6 +140,7 @@ struct MountCopies: Sendable {
 
     /// Steps need the disk more than copies do: a copy leaves as much as it takes.
     private func makeRoom(for bytes: Int64) async throws {
+        guard bytes > 0 else { return }
         await disk.makeRoom(for: bytes)
         guard let free = DiskKeeper.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
         throw VertexFailure("a copy takes \(bytes) bytes, and the disk has only \(free) free")

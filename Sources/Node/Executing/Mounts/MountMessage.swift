@@ -10,6 +10,8 @@ enum MountMessage: Hashable, Sendable {
     case tell(MountVersion?)
     /// This layer did not arrive from you: check it; nothing answers.
     case doubt(Digest)
+    /// Take a copy of this version if you have time and room; nothing answers.
+    case spare(MountSpares.Spare)
     /// A version is being made.
     case committing
     case offers([MountOffer])
@@ -25,6 +27,11 @@ enum MountMessage: Hashable, Sendable {
         case .doubt(let layer):
             writer.append(UInt8(3))
             writer.append(contentsOf: layer.bytes)
+        case .spare(let spare):
+            writer.append(UInt8(6))
+            writer.append(text: spare.key)
+            writer.append(text: spare.id)
+            spare.version.encode(to: &writer)
         case .committing: writer.append(UInt8(4))
         case .offers(let offers):
             writer.append(UInt8(5))
@@ -53,6 +60,12 @@ enum MountMessage: Hashable, Sendable {
                 offers.append(MountOffer(try MountVersion(from: &reader), at: holder))
             }
             message = .offers(offers)
+        case 6:
+            // It becomes a part of a path.
+            let key = try reader.readText("key", limit: 2 * Digest.byteCount)
+            guard Digest(hex: key) != nil else { throw .invalid(field: "key") }
+            let id = try reader.readText("id", limit: KeptMount.idBytesMax)
+            message = .spare(.init(key: key, id: id, version: try MountVersion(from: &reader)))
         default: throw .invalid(field: "message about a cache mount")
         }
         try reader.finish()

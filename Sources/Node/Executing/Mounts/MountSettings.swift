@@ -4,6 +4,8 @@ package struct MountSettings: Sendable, Hashable {
     package var local: [String] = []
     /// Bytes of the largest version: a step waits for the copy of the step before it, here for a minute or two.
     package var bytesMax: Int64 = 16 << 30
+    /// A mount gets spares when no step has left it for so long: the steps of one build give one spare, not one each.
+    package var spareDelay = Duration.seconds(5)
 
     /// Shares all mounts.
     package init() {}

@@ -3,6 +3,7 @@ internal import Logging
 internal import OCI
 internal import Peers
 internal import Ports
+internal import Snapshots
 internal import Solver
 internal import Tasks
 internal import Worker
@@ -66,8 +67,9 @@ struct MountStart {
             mounts.logger.warning(
                 "a step runs without the newest version of a cache mount",
                 metadata: ["id": "\(use.id)", "version": "\(described)", "error": "\(reason)"])
-            if isHere {
-                await mounts.check(version.layer.id)
+            if error is SnapshotError {
+                // A new version shares files with the one before.
+                for offer in mounts.offers(of: mount.name) { await mounts.check(offer.version.layer.id) }
             } else if error is LayersUnavailable {
                 mounts.jobs.start { [peers = mounts.peers, name = mount.name] in
                     await peers.send(.doubt(version.layer.id), about: name, to: holders)
