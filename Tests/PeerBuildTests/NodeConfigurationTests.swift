@@ -57,6 +57,7 @@ internal import Worker
             [cluster]
               name = "farm"
               node-name = "n1"
+              local-cache-mounts = ["apt", "/go/*"]
               bind = "0.0.0.0:7000"
               join = ["a:7946", "b:7946"]
               key-file = "/key"
@@ -73,7 +74,7 @@ internal import Worker
         #expect(configuration.labels == ["disk": "ssd"])
         #expect(configuration.platforms.map(\.description) == ["linux/arm64"])
         #expect(configuration.disk.maximum == .bytes(20_000_000_000) && configuration.disk.collects)
-        #expect(configuration.forbidsNewPrivileges)
+        #expect(configuration.forbidsNewPrivileges && configuration.localCacheMounts == ["apt", "/go/*"])
         #expect(configuration.provenanceDirectory == "/fields")
         let network = (configuration.networkMode, configuration.networkRange.map { "\($0)" })
         #expect("\(network.0)" == "bridge" && network.1 == "10.1.0.0/16")

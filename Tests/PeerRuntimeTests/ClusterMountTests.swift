@@ -112,6 +112,10 @@ struct ClusterMountTests {
                     _ = try? await Self.run("echo > half; echo begun; sleep 100", at: 0, cluster, shown: shown)
                 }
                 try await TestCluster.wait("it runs") { shown.text.contains("begun") }
+                // As a node finds it that is killed now.
+                let directory = try #require(cluster.nodes[0].executing.mounts.all.first).directory
+                let noted = KeptMount(directory, layers: VersionLayers(cluster.nodes[0].stores.snapshots)).facts.state
+                #expect(noted.condition == .spoiled && noted.version?.stamp == noted.stamp)
                 seen.append(try await Self.run("echo > beside; echo *", at: 0, cluster))
                 seen.append(try await Self.run("echo *; cat good", at: 1, cluster))
                 group.cancelAll()
@@ -214,7 +218,7 @@ struct ClusterMountTests {
             try await Self.run("echo *", at: 1, cluster, shown: shown)
             #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("fetching"))
             let members = cluster.nodes[0].cluster.livePeers
-            let found = await MountPeers(dialer: SilentPeers(members)).find(Digest.of([1]))
+            let found = await MountPeers(dialer: SilentPeers(members), jobs: cluster.nodes[0].jobs).find(Digest.of([1]))
             #expect(found.offers.isEmpty && found.silent == members.map(\.id))
         }
     }

@@ -1,4 +1,3 @@
-internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import LLB
@@ -19,10 +18,11 @@ final class CacheMounts: Sendable {
         /// that no two of them wait for each other.
         let key: String
 
-        init(_ option: Pb_CacheOpt, initial: LayerChain?, selector: String) {
+        /// `initial` names the tree that the content comes from.
+        init(_ option: Pb_CacheOpt, initial: String?, selector: String) {
             id = option.id
             sharing = option.sharing
-            let origin = initial.map { "\($0.id) \(selector)" } ?? ""
+            let origin = initial.map { "\($0) \(selector)" } ?? ""
             key = Digest.of(Array("\(id)\0\(origin)".utf8)).hex
         }
 

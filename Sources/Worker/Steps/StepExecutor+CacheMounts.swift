@@ -2,7 +2,10 @@ internal import ClusterModel
 package import Files
 internal import Glibc
 internal import LLB
+internal import OCI
 internal import Ports
+internal import Snapshots
+internal import Transfer
 
 /// The directories of `RUN --mount=type=cache`: for steps, and for `du` and `prune`.
 extension StepExecutor {
@@ -52,7 +55,7 @@ extension StepExecutor {
                 throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
             }
             let wish = CacheMounts.Request(
-                mount.cacheOpt, initial: mount.input >= 0 ? request.inputs[Int(mount.input)] : nil,
+                mount.cacheOpt, initial: mount.input >= 0 ? name(of: request.inputs[Int(mount.input)]) : nil,
                 selector: mount.selector)
             wanted[wish.key, default: (wish, [])].request.merge(wish)
             wanted[wish.key]?.positions.append(position)
@@ -77,6 +80,18 @@ extension StepExecutor {
             for held in request.heldCaches { release(held, .unused) }
             throw error
         }
+    }
+
+    /// The name of a mount's initial tree in its key.
+    ///
+    /// `uid`, `gid` and `mode` come as a tree of one empty directory. That has another time whenever a node makes it again,
+    /// so only its path, owner and mode count.
+    private func name(of initial: LayerChain) -> String {
+        guard initial.layers.count == 1, initial.layers[0].bytes == 0,
+            let entries = try? snapshots.manifest(of: initial.layers[0].id).entries, entries.count == 1,
+            let only = entries.first, only.isDirectory, only.attributes.isEmpty
+        else { return "\(initial.id)" }
+        return "\(only.path) \(only.uid) \(only.gid) \(only.mode)"
     }
 
     private func acquire(_ wish: CacheMounts.Request, _ wanted: CacheMountUse) async throws -> HeldCache {

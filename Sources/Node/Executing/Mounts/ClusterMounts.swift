@@ -41,7 +41,7 @@ package final class ClusterMounts: CacheMountKeeper {
         self.jobs = jobs
         self.logger = logger
         dialer = claims.dialer
-        peers = MountPeers(dialer: dialer)
+        peers = MountPeers(dialer: dialer, jobs: jobs)
         let layers = VersionLayers(fetcher.snapshots)
         self.layers = layers
         copies = MountCopies(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)

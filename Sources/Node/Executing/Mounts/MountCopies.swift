@@ -39,7 +39,7 @@ struct MountCopies: Sendable {
                 isStopped: isStopped)
             return (scan, snapshots.bytesToCopy(scan, after: previous))
         }
-        if !snapshots.contains(scan.layer.id) {
+        if !held.hold([scan.layer.id]) {
             try await makeRoom(for: bytes)
             try await Self.stoppably { try snapshots.copyIn(scan, after: previous, isStopped: $0) }
         }

@@ -14,9 +14,13 @@ final class MountPeers: Sendable {
     static let commitLimit = Duration.seconds(30)
 
     private let dialer: any PeerDialer
+    private let jobs: Jobs
     private let register = Mutex(MountRegister())
 
-    init(dialer: any PeerDialer) { self.dialer = dialer }
+    init(dialer: any PeerDialer, jobs: Jobs) {
+        self.dialer = dialer
+        self.jobs = jobs
+    }
 
     /// The name of a mount in the cluster.
     ///
@@ -83,8 +87,20 @@ final class MountPeers: Sendable {
 
     /// Nil when the time is over.
     private func open(_ message: MountMessage, about mount: Digest, to peer: PeerID) async throws -> (any PeerStream)? {
-        try await withTimeLimit(Self.silenceLimit) { [dialer] in
-            let stream = try await dialer.open(.mounts, to: peer)
+        let (opened, opening) = AsyncThrowingStream.makeStream(of: (any PeerStream).self)
+        defer { opening.finish() }
+        // Aside, because no cancellation ends the handshake with a node that hangs.
+        jobs.start { [dialer] in
+            do {
+                let stream = try await dialer.open(.mounts, to: peer)
+                if case .terminated = opening.yield(stream) { stream.reset() }
+            } catch {
+                opening.finish(throwing: error)
+            }
+        }
+        return try await withTimeLimit(Self.silenceLimit) { () -> any PeerStream in
+            var streams = opened.makeAsyncIterator()
+            guard let stream = try await streams.next() else { throw CancellationError() }
             do { try await stream.send(message.encoded(about: mount)) } catch {
                 stream.reset()
                 throw error
