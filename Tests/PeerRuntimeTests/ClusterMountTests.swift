@@ -218,7 +218,7 @@ struct ClusterMountTests {
             try await Self.run("echo *", at: 1, cluster, shown: shown)
             #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("fetching"))
             let members = cluster.nodes[0].cluster.livePeers
-            let found = await MountPeers(dialer: SilentPeers(members), jobs: cluster.nodes[0].jobs).find(Digest.of([1]))
+            let found = await MountPeers(dialer: SilentPeers(members)).find(Digest.of([1]))
             #expect(found.offers.isEmpty && found.silent == members.map(\.id))
         }
     }

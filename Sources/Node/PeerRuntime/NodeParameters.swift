@@ -24,6 +24,8 @@ package struct NodeParameters: Sendable {
     package var join: [String]
     /// Whether nodes on this node's links are found by multicast DNS, and find this one.
     package var usesMulticastDNS: Bool
+    /// Whether another node gets a copy of the directories that this node's clients send, for the case that this one dies.
+    package var copiesContexts = true
     package var keys: ClusterKeyRing
     /// How long a retired key still opens, for members that were away.
     package var keyGraceSeconds: UInt64
@@ -32,6 +34,8 @@ package struct NodeParameters: Sendable {
     package var packetLimit: Int
     /// Steps that run at once.
     package var slots: Int
+    /// Steps more that small and urgent builds may run while others fill the slots; nil for half as many.
+    package var spareSlots: Int?
     /// Bytes of the cache-map digest; above it only the most valuable keys are published.
     package var mapBudget: Int
     /// Bytes a second of content that this node sends to peers at most; nil is no limit.

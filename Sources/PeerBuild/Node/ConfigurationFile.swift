@@ -57,7 +57,8 @@ struct ConfigurationFile {
                         "name": .clusterName, "node-name": .name, "bind": .bind, "advertise": .advertise,
                         "join": .join, "key-file": .clusterKeyFile, "key-grace": .keyGrace,
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
-                        "packet-limit": .packetLimit, "local-cache-mounts": .localCacheMount,
+                        "context-copies": .copiesContexts, "local-cache-mounts": .localCacheMount,
+                        "packet-limit": .packetLimit, "spare-slots": .spareSlots,
                     ])
             default: unknown([key])
             }

@@ -23,6 +23,7 @@ extension NodeConfiguration {
         if let keyGraceSeconds { parameters.keyGraceSeconds = UInt64(keyGraceSeconds) }
         parameters.join = join
         parameters.usesMulticastDNS = usesMulticastDNS
+        parameters.copiesContexts = copiesContexts
         parameters.clusterName = clusterName
         if let packetLimit { parameters.packetLimit = packetLimit }
         parameters.transferRateMax = rateLimit
@@ -30,6 +31,7 @@ extension NodeConfiguration {
         if let historySeconds { parameters.historyAge = .seconds(historySeconds) }
         if let historyEntries { parameters.historyEntries = historyEntries }
         parameters.slots = slots ?? ProcessInfo.processInfo.activeProcessorCount
+        parameters.spareSlots = spareSlots
         parameters.mapBudget = mapBudget
         parameters.labels = labels
         parameters.platforms = platforms.isEmpty ? [.host] : platforms

@@ -28,6 +28,8 @@ package struct BuildRequest: Sendable {
     package var compatibilityVersion = 0
     /// No history is kept of it.
     package var isInternal = false
+    /// Set when the user does not wait for the build.
+    package var detachment: Detachment?
 
     package init() {}
 
@@ -88,5 +90,10 @@ package struct BuildRequest: Sendable {
     package enum SecretSource: Sendable, Hashable {
         case file(String)
         case environment(String)
+        /// Bytes that were read already: a pipe gives them once, and every step may ask.
+        case content([UInt8])
+
+        /// The size of a secret at most, as in BuildKit.
+        package static let bytesMax = 500 * 1_024
     }
 }
