@@ -58,7 +58,7 @@ struct ConfigurationFile {
                         "join": .join, "key-file": .clusterKeyFile, "key-grace": .keyGrace,
                         "drain-timeout": .drainLimit, "min-copies": .copiesMin, "min-copies-cost": .copiedCostMin,
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
-                        "context-copies": .copiesContexts,
+                        "context-copies": .copiesContexts, "local-cache-mounts": .localCacheMount,
                         "packet-limit": .packetLimit, "spare-slots": .spareSlots,
                     ])
             default: unknown([key])

@@ -23,6 +23,7 @@ struct NodeSettings: Sendable {
         case copiedCostMin = "min-copies-cost"
         case drainLimit = "drain-timeout"
         case noNewPrivileges = "no-new-privileges"
+        case localCacheMount = "local-cache-mount"
         case networkMode = "network-mode"
         case networkRange = "network-range"
         case mapBudget = "map-budget"
@@ -45,7 +46,7 @@ struct NodeSettings: Sendable {
 
         var isList: Bool {
             switch self {
-            case .addr, .advertise, .join, .label, .platform, .entitlement: true
+            case .addr, .advertise, .join, .label, .platform, .entitlement, .localCacheMount: true
             default: false
             }
         }
