@@ -52,7 +52,7 @@ package struct Solver: Sendable {
 
     /// All live vertices in the order in which they came, for what is rare: walking a dictionary would differ from run
     /// to run.
-    var order: [VertexID] { live.values.sorted { $0.serial < $1.serial }.map(\.id) }
+    var order: [VertexID] { live.map { ($0.value.serial, $0.key) }.sorted { $0.0 < $1.0 }.map(\.1) }
 
     /// The vertex behind an id, as long as a build holds it.
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }

@@ -29,6 +29,8 @@ package struct Execution: Sendable {
     var prefetch: [TreeReading] = []
     /// Where what a failure leaves behind is kept; nil when no client will look into it.
     var leftovers: Leftovers?
+    /// Nodes that the step must not be given back for while it waits for a slot; nil when it has to stay here.
+    package var shunned: [PeerID]?
 
     package init(
         asker: String, build: BuildID, home: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
@@ -77,13 +79,15 @@ package struct Execution: Sendable {
         case finished(FoundRecord, merged: Bool, moved: MovedBytes, seconds: Double)
         case failed(VertexFailure)
         case inputLost(Int)
+        /// It waited for a slot and has not begun; that node has a free one.
+        case givenBack(for: PeerID)
 
         /// What its home node may come for: results, and what a failure left behind.
         var trees: [LayerChain] {
             switch self {
             case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
             case .failed(let failure): failure.left.compactMap { $0?.chain }
-            case .inputLost: []
+            case .inputLost, .givenBack: []
             }
         }
     }

@@ -12,6 +12,8 @@ internal import SwiftProtobuf
 /// Runs vertices for other nodes: the serving side of "execute".
 package struct ExecutionService: Sendable {
     private static let inputsMax = 4_096
+    /// More than a home has reason to name; it turns down a node beyond them itself.
+    private static let shunnedMax = 256
     /// Trees that may come early for one step.
     static let prefetchMax = 64
 
@@ -38,6 +40,9 @@ package struct ExecutionService: Sendable {
         guard request.operation.isEmpty else {
             var execution = try Self.execution(request, session)
             execution.link = link
+            if request.movable {
+                execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
+            }
             return try await serve(stream, StepEventQueue(), link) { [execution] in
                 try await executor.execute(execution, $0)
             }
@@ -127,6 +132,7 @@ package struct ExecutionService: Sendable {
                 $0.finished.seconds = seconds
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
+            case .givenBack(let node): $0.givenBackFor = node.rawValue
             }
         }
     }

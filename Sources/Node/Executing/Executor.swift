@@ -35,6 +35,8 @@ package struct Executor: Sendable {
     let jobs: Jobs
     /// Steps under a claim, for whoever else waits for them.
     let runs = SharedRuns()
+    /// Steps that have no slot yet.
+    package let waiting = WaitingSteps()
     /// Streams on which others run steps for this node.
     package let parting = PartingStreams()
     let logger: Logger
@@ -106,7 +108,7 @@ package struct Executor: Sendable {
                 // It would fail again, and has shown its output.
                 await claim.finish(.failed(failure))
                 return .failed(failure)
-            case .failed, .inputLost, nil: return nil
+            case .failed, .inputLost, .givenBack, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
@@ -158,6 +160,8 @@ package struct Executor: Sendable {
                 }
             } catch let error as CancellationError {
                 throw error
+            } catch let move as WaitingSteps.GivenBack {
+                return .givenBack(for: move.node)
             } catch {
                 try Task.checkCancellation()
                 return .failed(await failure(error, of: execution))
@@ -194,9 +198,12 @@ package struct Executor: Sendable {
             try steps.checkDevices(of: step, entitlements: execution.entitlements)
         }
         var execution = execution
-        if let lost = try await fetchInputs(of: &execution, in: held, observer, tally) { return .inputLost(lost) }
+        let lost = try await waiting.arriving(execution) {
+            try await fetchInputs(of: &execution, in: held, observer, tally)
+        }
+        if let lost { return .inputLost(lost) }
         let ready = execution
-        let (outputs, seconds) = try await inSlot(ready, observer) {
+        let (outputs, seconds) = try await inQueue(ready, observer) {
             if let disk {
                 try await WaitNotice.during(
                     "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", observer.progress
@@ -216,6 +223,18 @@ package struct Executor: Sendable {
         try await records.add(
             record, key: execution.key, aliases: execution.aliases, cost: seconds, name: execution.name)
         return .finished(record, merged: false, moved: tally.value, seconds: seconds)
+    }
+
+    /// Runs `body` in a slot, unless the step is given back while it waits for one.
+    private func inQueue<T: Sendable>(
+        _ execution: Execution, _ observer: Execution.Observer, _ body: @escaping @Sendable () async throws -> T
+    ) async throws -> T {
+        try await waiting.queueing(execution) { begin in
+            try await inSlot(execution, observer) {
+                try begin()
+                return try await body()
+            }
+        }
     }
 
     /// Carries out the operation on inputs that are on this node.

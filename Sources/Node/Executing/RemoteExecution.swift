@@ -67,6 +67,7 @@ package struct RemoteExecution: Sendable {
                         moved: PeerMessage.moved(finished), seconds: finished.seconds)
                 case .failed(let failure): return .failed(PeerMessage.failure(failure))
                 case .inputLost(let index): return .inputLost(Int(index))
+                case .givenBackFor(let node): return .givenBack(for: PeerID(rawValue: node))
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
             }
@@ -89,6 +90,8 @@ package struct RemoteExecution: Sendable {
             if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
             $0.ignoresCache = execution.ignoresCache
             $0.debuggable = execution.leftovers != nil
+            $0.movable = execution.shunned != nil
+            $0.shunned = execution.shunned?.map(\.rawValue) ?? []
             $0.hasSession_p = execution.session != nil
             $0.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)
         }

@@ -32,6 +32,8 @@ struct Dispatcher: Sendable {
         var isDebuggable = false
         /// Names of nodes that get it only if no other takes it.
         var avoided: Set<String> = []
+        /// As in `Execution`.
+        var shunned: [PeerID]?
     }
 
     enum Outcome: Sendable {
@@ -45,6 +47,13 @@ struct Dispatcher: Sendable {
         case inputLost(Int)
     }
 
+    /// What came of one placement.
+    private enum Attempt {
+        case ended(Outcome)
+        /// It has not begun, and that node has a free slot.
+        case givenBack(for: PeerID)
+    }
+
     let placer: Placer
     let executor: Executor
     let dialer: any PeerDialer
@@ -56,27 +65,48 @@ struct Dispatcher: Sendable {
         let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
         // Nodes of an earlier version read no repositories, and the home is as near to the remote as any.
         let isRepository = SourceIdentification.repository(of: work.vertex) != nil
-        let decision = await place(
-            PlacementRequest(
-                assignment: work.assignment, platform: Self.platform(of: work.vertex), segment: work.segment,
-                staysHome: hasSecrets || isRepository), avoiding: work.avoided)
-        guard let decision else { return .unplaceable }
-        await placed(decision.node)
-        report(decision, of: work)
+        let request = PlacementRequest(
+            assignment: work.assignment, platform: work.vertex.operation.placedPlatform, segment: work.segment,
+            staysHome: hasSecrets || isRepository)
         var work = work
         // Where nobody else may take the step it runs without what is optional.
         if work.assignment.seeksDevices, !hasSecrets, !dialer.livePeers.isEmpty {
             work.entitlements.insert(DeviceCatalog.soughtEntitlement)
         }
-        let outcome = await execute(work, on: decision.node)
-        await placer.ended(on: decision.node)
+        let outcome = await run(work, request, placed: placed)
         guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
         return .failed(refusal.failure.keptFromOthers)
     }
 
-    private func place(_ request: PlacementRequest, avoiding names: Set<String>) async -> PlacementDecision? {
-        let nodes = names.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
-        let avoided = nodes.filter { names.contains(dialer.name(of: $0)) }
+    /// Places the vertex, and anew whenever a node gives it back from its queue.
+    private func run(
+        _ work: Work, _ request: PlacementRequest, placed: @Sendable (PeerID) async -> Void
+    ) async -> Outcome {
+        let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
+        let avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
+        var moves = StepMoves(request, avoiding: avoided)
+        var work = work
+        while let decision = await place(moves.request, avoiding: avoided) {
+            await placed(decision.node)
+            report(decision, of: work)
+            work.shunned = moves.placed(on: decision.node)
+            let attempt = await execute(work, on: decision.node)
+            await placer.ended(on: decision.node)
+            let free: PeerID
+            switch attempt {
+            case .ended(let outcome): return outcome
+            case .givenBack(let node): free = node
+            }
+            guard !Task.isCancelled, moves.givenBack(for: free) else { return .lost(decision.node) }
+            let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
+            work.feed.status(
+                id: "moving from the queue of \(busy) to a free slot of \(next)", name: "", current: 0, total: 0,
+                done: true)
+        }
+        return .unplaceable
+    }
+
+    private func place(_ request: PlacementRequest, avoiding avoided: [PeerID]) async -> PlacementDecision? {
         guard !avoided.isEmpty else { return await placer.place(request) }
         var elsewhere = request
         elsewhere.assignment.excluded += avoided
@@ -111,12 +141,6 @@ struct Dispatcher: Sendable {
         }
     }
 
-    private static func platform(of vertex: Vertex) -> Platform? {
-        guard vertex.operation.hasPlatform else { return nil }
-        let platform = vertex.operation.platform
-        return Platform(os: platform.os, architecture: platform.architecture, variant: platform.variant)
-    }
-
     private func report(_ decision: PlacementDecision, of work: Work) {
         work.feed.changeReport { report in
             report.node = dialer.name(of: decision.node)
@@ -131,10 +155,10 @@ struct Dispatcher: Sendable {
         }
     }
 
-    private func execute(_ work: Work, on node: PeerID) async -> Outcome {
+    private func execute(_ work: Work, on node: PeerID) async -> Attempt {
         // Known only now: what comes to be later is told to the node when it does.
         let prefetch = await work.prefetch()
-        let execution = Execution(
+        var execution = Execution(
             asker: work.asker,
             // No build's name where only a lost result is made anew: cache volumes stay as they are.
             build: work.assignment.ignoresCache && !work.vertex.metadata.ignoreCache ? "" : work.build,
@@ -144,6 +168,7 @@ struct Dispatcher: Sendable {
             inputs: work.assignment.inputs, entitlements: work.entitlements, session: work.session,
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
+        execution.shunned = work.shunned
         do {
             let outcome =
                 node == dialer.selfID
@@ -152,10 +177,12 @@ struct Dispatcher: Sendable {
                     .execute(execution, on: node, observer(of: work))
             return await finish(work, outcome, on: node)
         } catch {
-            guard node != dialer.selfID else { return failed(VertexFailure("\(error)", blame: .unclear), on: node) }
+            guard node != dialer.selfID else {
+                return .ended(failed(VertexFailure("\(error)", blame: .unclear), on: node))
+            }
             logger.info(
                 "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
-            return .lost(node)
+            return .ended(.lost(node))
         }
     }
 
@@ -164,10 +191,11 @@ struct Dispatcher: Sendable {
         return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
     }
 
-    private func finish(_ work: Work, _ outcome: Execution.Outcome, on node: PeerID) async -> Outcome {
+    private func finish(_ work: Work, _ outcome: Execution.Outcome, on node: PeerID) async -> Attempt {
         switch outcome {
-        case .failed(let failure): return failed(failure, on: node)
-        case .inputLost(let index): return .inputLost(index)
+        case .failed(let failure): return .ended(failed(failure, on: node))
+        case .inputLost(let index): return .ended(.inputLost(index))
+        case .givenBack(let free): return .givenBack(for: free)
         case .finished(let record, let merged, let moved, let seconds):
             if !merged { await placer.ran(work.vertex.name, seconds: seconds) }
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
@@ -178,7 +206,7 @@ struct Dispatcher: Sendable {
                 $0.moved = moved
             }
             let holder = record.result.holders.first ?? node
-            return .finished(record.result, merged ? .merged(with: holder) : .executed(on: node))
+            return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }
 

@@ -13,6 +13,8 @@ internal import Worker
 package struct HomeParts: Sendable {
     let dialer: any PeerDialer
     package let solver: SolverShell
+    /// Finds free slots for the steps in this node's queue, whoever their home is.
+    package let scout: QueueScout
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
@@ -64,8 +66,9 @@ package struct HomeParts: Sendable {
         contents = ContentDigests(snapshots: snapshots, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
+        scout = QueueScout(waiting: executing.executor.waiting, dialer: cluster)
         let placer = Placer(
-            dialer: cluster, snapshots: snapshots, slots: executing.slots, cluster: cluster,
+            dialer: cluster, snapshots: snapshots, slots: executing.slots, steps: scout.waiting, cluster: cluster,
             fitness: executing.fitness, platforms: platforms)
         solver = SolverShell(
             records: executing.records,

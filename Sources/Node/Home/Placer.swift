@@ -11,6 +11,7 @@ actor Placer {
     private let dialer: any PeerDialer
     private let snapshots: SnapshotStore
     private let slots: Slots
+    private let steps: WaitingSteps
     private let cluster: ClusterShell
     private let fitness: StepFitness
     /// Those that this node runs steps for.
@@ -21,12 +22,13 @@ actor Placer {
     private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Order, Never>] = [:]
 
     init(
-        dialer: any PeerDialer, snapshots: SnapshotStore, slots: Slots, cluster: ClusterShell, fitness: StepFitness,
-        platforms: [Platform]
+        dialer: any PeerDialer, snapshots: SnapshotStore, slots: Slots, steps: WaitingSteps, cluster: ClusterShell,
+        fitness: StepFitness, platforms: [Platform]
     ) {
         self.dialer = dialer
         self.snapshots = snapshots
         self.slots = slots
+        self.steps = steps
         self.cluster = cluster
         self.fitness = fitness
         self.platforms = platforms
@@ -90,7 +92,7 @@ actor Placer {
         return isDiskLow ? .strained : .well
     }
 
-    private static func known(_ member: Member) -> KnownNode {
+    static func known(_ member: Member) -> KnownNode {
         KnownNode(
             peer: member.id, standing: member.load.isDraining ? .draining : member.standing,
             isSuspect: member.state != .alive,
@@ -101,18 +103,25 @@ actor Placer {
     /// The offers that come in time, in the order of the question.
     private func offers(_ question: PlacementQuestion) async -> [Candidate] {
         let here = question.asksHome ? [ownOffer(question)] : []
+        return here + (await Self.offers(of: question, dialer, within: PeerCalls.offerLimit))
+    }
+
+    /// The offers of the question's peers that come within the limit, in its order.
+    static func offers(
+        of question: PlacementQuestion, _ dialer: any PeerDialer, within limit: Duration
+    ) async -> [Candidate] {
         let calls = PeerCalls(dialer: dialer)
         let answers = await withTaskGroup(of: (Int, Candidate?).self) { group in
             for (index, peer) in question.peers.enumerated() {
-                group.addTask { (index, await Self.offer(of: peer, question, calls)) }
+                group.addTask { (index, await Self.offer(of: peer, question, calls, limit)) }
             }
             return await group.reduce(into: [(Int, Candidate?)]()) { $0.append($1) }
         }
-        return here + answers.sorted { $0.0 < $1.0 }.compactMap(\.1)
+        return answers.sorted { $0.0 < $1.0 }.compactMap(\.1)
     }
 
     private func ownOffer(_ question: PlacementQuestion) -> Candidate {
-        let load = slots.current
+        let load = steps.load(of: slots)
         let missing = question.layers.filter { !snapshots.contains($0.id) }
         let input = question.layers.prefix(question.primary)
         return Candidate(
@@ -123,13 +132,14 @@ actor Placer {
 
     /// What the peer says that the segment would cost it; nil when it says nothing in time, or drains.
     private static func offer(
-        of peer: PeerID, _ question: PlacementQuestion, _ calls: PeerCalls
+        of peer: PeerID, _ question: PlacementQuestion, _ calls: PeerCalls, _ limit: Duration
     ) async -> Candidate? {
-        guard let offer = try? await calls.offer(question.layers, primary: question.primary, at: peer), !offer.draining
+        guard let offer = try? await calls.offer(question.layers, primary: question.primary, at: peer, within: limit),
+            !offer.draining
         else { return nil }
         return Candidate(
             peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
             bytesToPull: max(0, offer.missingBytes), speed: offer.speed > 0 ? offer.speed : 1,
-            holdsPrimaryInput: offer.holdsPrimary)
+            holdsPrimaryInput: offer.holdsPrimary, seeksSlots: offer.seeksSlots)
     }
 }

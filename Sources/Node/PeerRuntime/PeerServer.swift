@@ -136,7 +136,7 @@ struct PeerServer: Sendable {
             missing.append(layer)
             if index < Int(request.primary) { holdsPrimary = false }
         }
-        let load = executing.slots.current
+        let load = executing.executor.waiting.load(of: executing.slots)
         let answer = Peerbuild_Peer_V1_OfferResponse.with {
             $0.slots = UInt32(executing.slots.count)
             $0.running = UInt32(load.running)
@@ -145,6 +145,7 @@ struct PeerServer: Sendable {
             $0.missingBytes = missing.totalBytes
             $0.holdsPrimary = holdsPrimary
             $0.speed = 1
+            $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
         try await stream.send(answer)
         await stream.finish()

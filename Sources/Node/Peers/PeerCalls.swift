@@ -11,7 +11,7 @@ package struct PeerCalls: Sendable {
     /// How long a peer may take to answer a short question before it counts as not answering.
     static let answerLimit = Duration.seconds(5)
     /// Offers are only advice: a slow one is not waited for.
-    static let offerLimit = Duration.seconds(1)
+    package static let offerLimit = Duration.seconds(1)
     /// A content digest may read a large tree's manifests.
     static let contentLimit = Duration.seconds(120)
 
@@ -31,13 +31,13 @@ package struct PeerCalls: Sendable {
 
     /// What it would cost the peer to run on `layers`, of which the first `primary` are the primary input.
     package func offer(
-        _ layers: [LayerDescriptor], primary: Int, at peer: PeerID
+        _ layers: [LayerDescriptor], primary: Int, at peer: PeerID, within limit: Duration = Self.offerLimit
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = layers.map(PeerMessage.layer)
             $0.primary = UInt32(primary)
         }
-        return try await ask(.offer, peer, request, Peerbuild_Peer_V1_OfferResponse.self, Self.offerLimit)
+        return try await ask(.offer, peer, request, Peerbuild_Peer_V1_OfferResponse.self, limit)
     }
 
     /// The digest of what `selections` read of a tree that the peer holds.

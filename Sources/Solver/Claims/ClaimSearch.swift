@@ -44,8 +44,14 @@ package struct ClaimSearch: Sendable {
         }
         guard asked.count < Self.attemptsMax else { return .runUnclaimed }
         // This node answers itself, also after it has turned a claim away.
-        let candidates = members.filter { !asked.contains($0) } + [claimant]
-        let arbiter = RendezvousHash.owner(of: key.digest, among: candidates) ?? claimant
+        let rank = { [key] (peer: PeerID) in (RendezvousHash.weight(of: peer, for: key.digest), peer) }
+        // As `RendezvousHash.owner`, with one weight for each of hundreds of members.
+        var first = rank(claimant)
+        for member in members {
+            let next = rank(member)
+            if next > first, !asked.contains(member) { first = next }
+        }
+        let arbiter = first.1
         asked.append(arbiter)
         return .ask(arbiter)
     }

@@ -16,10 +16,13 @@ package struct Candidate: Hashable, Sendable {
     package var speed: Double
     /// Whether it holds all of the segment's primary input.
     package var holdsPrimaryInput: Bool
+    /// Whether it has a step in its queue for any free slot that it finds (`QueueRelief`).
+    package var seeksSlots: Bool
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
-        linkRate: Double = Placement.linkRateDefault, speed: Double = 1, holdsPrimaryInput: Bool = false
+        linkRate: Double = Placement.linkRateDefault, speed: Double = 1, holdsPrimaryInput: Bool = false,
+        seeksSlots: Bool = false
     ) {
         self.peer = peer
         self.slots = slots
@@ -29,6 +32,20 @@ package struct Candidate: Hashable, Sendable {
         self.linkRate = linkRate
         self.speed = speed
         self.holdsPrimaryInput = holdsPrimaryInput
+        self.seeksSlots = seeksSlots
+    }
+
+    /// Slots that a step would get at once.
+    var freeSlots: Int { queued > 0 ? 0 : max(0, slots - running) }
+
+    var pullSeconds: Double { Double(bytesToPull) / max(1, linkRate) }
+
+    /// The load that a node offers: steps that still fetch their inputs there count as if they had them.
+    package static func load(
+        _ load: (running: Int, queued: Int), arriving: Int, slots: Int
+    ) -> (running: Int, queued: Int) {
+        let seated = min(arriving, max(0, slots - load.running))
+        return (load.running + seated, load.queued + arriving - seated)
     }
 }
 
@@ -88,32 +105,33 @@ package enum Placement {
         let share = min(1, Double(candidate.running) / slots)
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,
-            pullSeconds: Double(candidate.bytesToPull) / max(1, candidate.linkRate),
+            pullSeconds: candidate.pullSeconds,
             runSeconds: runSeconds * (1 + contention * share) / max(0.01, candidate.speed))
     }
 
-    /// The candidates, best first.
+    /// The candidates, best first; at most `count` of them.
     ///
     /// Ties go to the holder of the primary input, then to the home node, which has the client, then by rendezvous hash
     /// of the segment's key, so that equal work of different homes meets.
     package static func rank(
-        _ candidates: [Candidate], runSeconds: Double, home: PeerID, key: Digest
+        _ candidates: [Candidate], runSeconds: Double, home: PeerID, key: Digest, best count: Int = .max
     ) -> [RankedCandidate] {
         let ranked = candidates.map { rank($0, runSeconds: runSeconds) }
         let best = ranked.map(\.scoreSeconds).min() ?? 0
-        let isTie: (RankedCandidate) -> Bool = { $0.scoreSeconds <= best + tieSeconds }
-        return ranked.sorted { left, right in
-            let ties = (isTie(left), isTie(right))
-            if ties.0 != ties.1 { return ties.0 }
-            if !ties.0, left.scoreSeconds != right.scoreSeconds { return left.scoreSeconds < right.scoreSeconds }
-            let first = left.candidate
-            let second = right.candidate
-            if first.holdsPrimaryInput != second.holdsPrimaryInput { return first.holdsPrimaryInput }
-            if (first.peer == home) != (second.peer == home) { return first.peer == home }
-            let weights = (
-                RendezvousHash.weight(of: first.peer, for: key), RendezvousHash.weight(of: second.peer, for: key)
+        // Of hundreds only the first few are wanted: the rest is not sorted.
+        var first: [(place: (Double, Int, UInt64, PeerID), index: Int)] = []
+        for (index, candidate) in candidates.enumerated() {
+            let score = ranked[index].scoreSeconds
+            let place = (
+                score <= best + tieSeconds ? best : score,
+                (candidate.holdsPrimaryInput ? 0 : 2) + (candidate.peer == home ? 0 : 1),
+                ~RendezvousHash.weight(of: candidate.peer, for: key), candidate.peer
             )
-            return weights.0 != weights.1 ? weights.0 > weights.1 : first.peer < second.peer
+            let position = first.lastIndex { $0.place < place }.map { $0 + 1 } ?? 0
+            guard position < count else { continue }
+            first.insert((place, index), at: position)
+            if first.count > count { first.removeLast() }
         }
+        return first.map { ranked[$0.index] }
     }
 }

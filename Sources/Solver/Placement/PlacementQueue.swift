@@ -1,4 +1,5 @@
 package import ClusterModel
+package import LLB
 package import OCI
 
 /// The number of one search for a node; later ones have higher numbers.
@@ -25,6 +26,14 @@ package struct PlacementRequest: Hashable, Sendable {
         self.platform = platform
         self.segment = segment
         self.staysHome = staysHome
+    }
+}
+
+extension Pb_Op {
+    /// The platform that a node has to run for this op; nil when any node will do.
+    package var placedPlatform: Platform? {
+        guard hasPlatform else { return nil }
+        return Platform(os: platform.os, architecture: platform.architecture, variant: platform.variant)
     }
 }
 

@@ -10,6 +10,7 @@ struct PlacementSearch: Sendable {
     private let peers: [KnownNode]
     private let runSeconds: Double
     private let layers: [LayerDescriptor]
+    private let bytes: Int64
     /// Groups that were not asked yet, best standing first.
     private var groups: ArraySlice<[PeerID]>
     /// The node on which the segment began, if it can go on there.
@@ -37,6 +38,7 @@ struct PlacementSearch: Sendable {
         layers = (assignment.inputs + assignment.sideInputs).flatMap(\.chain.layers).filter {
             seen.insert($0.id).inserted
         }
+        bytes = layers.totalBytes
     }
 
     /// A segment stays where it began; else the first group is asked.
@@ -58,7 +60,8 @@ struct PlacementSearch: Sendable {
         // No offer has come in time: one of the nodes may be slow rather than gone.
         guard let group = groups.popFirst() else { return .settle(silent.map { PlacementDecision(node: $0) }) }
         given = outstanding
-        let best = rank(peers.filter { group.contains($0.peer) }.map(estimate)).prefix(Placement.askedMax)
+        let members = Set(group)
+        let best = rank(peers.filter { members.contains($0.peer) }.map(estimate), best: Placement.askedMax)
         let question = PlacementQuestion(
             asksHome: group.contains(home), peers: best.map(\.candidate.peer), layers: layers,
             primary: assignment.inputs.first?.chain.layers.count ?? 0)
@@ -72,12 +75,12 @@ struct PlacementSearch: Sendable {
         let holdsInput = assignment.inputs.first?.holders.contains(node.peer) ?? false
         return Candidate(
             peer: node.peer, slots: node.slots, running: node.running, queued: node.queued,
-            bytesToPull: holdsInput ? 0 : layers.totalBytes, holdsPrimaryInput: holdsInput
+            bytesToPull: holdsInput ? 0 : bytes, holdsPrimaryInput: holdsInput
         ).counting(given[node.peer] ?? 0)
     }
 
-    private func rank(_ candidates: [Candidate]) -> [RankedCandidate] {
-        Placement.rank(candidates, runSeconds: runSeconds, home: home, key: assignment.key.digest)
+    private func rank(_ candidates: [Candidate], best count: Int = .max) -> [RankedCandidate] {
+        Placement.rank(candidates, runSeconds: runSeconds, home: home, key: assignment.key.digest, best: count)
     }
 }
 

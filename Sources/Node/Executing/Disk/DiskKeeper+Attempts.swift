@@ -34,7 +34,7 @@ extension DiskKeeper {
 
     /// Whether work failed for want of room, by its error or by what is left on the disk.
     package func isForWantOfRoom(_ error: any Error) -> Bool {
-        guard !(error is CancellationError) else { return false }
+        guard !(error is CancellationError || error is WaitingSteps.GivenBack) else { return false }
         return Self.isDiskFull(error) || freeBytes.map { $0 < Self.fullBytes } ?? false
     }
 

@@ -300,6 +300,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
 
   package var speed: Double = 0
 
+  /// It asks other nodes for free slots itself, and has a step for any that it finds.
+  package var seeksSlots: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -366,6 +369,11 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: Sendable {
 
   /// What later vertices of the segment read and that exists already.
   package var prefetch: [Peerbuild_Peer_V1_Prefetch] = []
+
+  /// While the step waits for a slot it may be given back for a node that has a free one, but for none of `shunned`.
+  package var movable: Bool = false
+
+  package var shunned: [UInt64] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -463,6 +471,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .busy(newValue)}
   }
 
+  /// The step has not begun, and this node has a free slot: place it there.
+  package var givenBackFor: UInt64 {
+    get {
+      if case .givenBackFor(let v)? = event {return v}
+      return 0
+    }
+    set {event = .givenBackFor(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
@@ -475,6 +492,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     case inputLost(UInt32)
     /// True: no room, place it elsewhere, or no run to join. False: the run was joined.
     case busy(Bool)
+    /// The step has not begun, and this node has a free slot: place it there.
+    case givenBackFor(UInt64)
 
   }
 
@@ -1712,7 +1731,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}5seeks_slots\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1727,6 +1746,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.missingBytes) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.holdsPrimary) }()
       case 7: try { try decoder.decodeSingularDoubleField(value: &self.speed) }()
+      case 60: try { try decoder.decodeSingularBoolField(value: &self.seeksSlots) }()
       default: break
       }
     }
@@ -1754,6 +1774,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.speed.bitPattern != 0 {
       try visitor.visitSingularDoubleField(value: self.speed, fieldNumber: 7)
     }
+    if self.seeksSlots != false {
+      try visitor.visitSingularBoolField(value: self.seeksSlots, fieldNumber: 60)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1765,6 +1788,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.missingBytes != rhs.missingBytes {return false}
     if lhs.holdsPrimary != rhs.holdsPrimary {return false}
     if lhs.speed != rhs.speed {return false}
+    if lhs.seeksSlots != rhs.seeksSlots {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1811,7 +1835,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1833,6 +1857,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       case 12: try { try decoder.decodeSingularStringField(value: &self.group) }()
       case 41: try { try decoder.decodeSingularBoolField(value: &self.debuggable) }()
       case 60: try { try decoder.decodeRepeatedMessageField(value: &self.prefetch) }()
+      case 61: try { try decoder.decodeSingularBoolField(value: &self.movable) }()
+      case 62: try { try decoder.decodeRepeatedFixed64Field(value: &self.shunned) }()
       default: break
       }
     }
@@ -1881,6 +1907,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     if !self.prefetch.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.prefetch, fieldNumber: 60)
     }
+    if self.movable != false {
+      try visitor.visitSingularBoolField(value: self.movable, fieldNumber: 61)
+    }
+    if !self.shunned.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.shunned, fieldNumber: 62)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1899,6 +1931,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     if lhs.group != rhs.group {return false}
     if lhs.debuggable != rhs.debuggable {return false}
     if lhs.prefetch != rhs.prefetch {return false}
+    if lhs.movable != rhs.movable {return false}
+    if lhs.shunned != rhs.shunned {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1945,7 +1979,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0\u{4}5given_back_for\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2029,6 +2063,14 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .busy(v)
         }
       }()
+      case 60: try {
+        var v: UInt64?
+        try decoder.decodeSingularFixed64Field(value: &v)
+        if let v = v {
+          if self.event != nil {try decoder.handleConflictingOneOf()}
+          self.event = .givenBackFor(v)
+        }
+      }()
       default: break
       }
     }
@@ -2067,6 +2109,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
     case .busy?: try {
       guard case .busy(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularBoolField(value: v, fieldNumber: 7)
+    }()
+    case .givenBackFor?: try {
+      guard case .givenBackFor(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 60)
     }()
     case nil: break
     }
