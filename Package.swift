@@ -197,7 +197,11 @@ let package = Package(
                 logging,
             ]),
         target(
-            "Simulation", in: "Tools", ["CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI"], settings: core),
+            "Simulation", in: "Tools",
+            [
+                "CacheMap", "ClusterKeys", "ClusterModel", "DiskAccount", "Gossip", "LLB", "OCI", "Ports", "Solver",
+                protobuf,
+            ], settings: core),
         tool(
             "Simulate",
             ["CacheMap", "Gossip", "Simulation", .product(name: "ArgumentParser", package: "swift-argument-parser")]),

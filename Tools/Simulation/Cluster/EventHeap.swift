@@ -1,7 +1,7 @@
 package import ClusterModel
 
 /// A binary heap of things to happen, by instant and, among equals, by the order in which they were planned.
-package struct EventHeap<Happening: Sendable>: Sendable {
+package struct EventHeap<Happening> {
     private struct Item: Sendable {
         var at: MonotonicInstant
         var order: UInt64
@@ -62,3 +62,5 @@ package struct EventHeap<Happening: Sendable>: Sendable {
         }
     }
 }
+
+extension EventHeap: Sendable where Happening: Sendable {}

@@ -17,31 +17,36 @@ package struct ScriptShrinker: Sendable {
         return best
     }
 
-    private mutating func holds(_ script: FaultScript, _ fails: (FaultScript) -> Bool) -> Bool {
+    private mutating func holds<Script>(_ script: Script, _ fails: (Script) -> Bool) -> Bool {
         guard runs < runsMax else { return false }
         runs += 1
         return fails(script)
     }
 
-    /// Takes out halves, quarters … single entries.
-    private mutating func dropEntries(_ best: inout FaultScript, _ fails: (FaultScript) -> Bool) -> Bool {
-        var isBetter = false
-        var size = max(1, best.entries.count / 2)
+    /// Takes out halves, quarters … single entries, as long as the rest `fails`; one entry always stays.
+    mutating func fewest<Entry>(of entries: [Entry], fails: ([Entry]) -> Bool) -> [Entry] {
+        var best = entries
+        var size = max(1, best.count / 2)
         while size >= 1 {
             var start = 0
-            while start < best.entries.count, best.entries.count > 1 {
+            while start < best.count, best.count > 1 {
                 var fewer = best
-                fewer.entries.removeSubrange(start..<min(start + size, best.entries.count))
-                if !fewer.entries.isEmpty, holds(fewer, fails) {
-                    best = fewer
-                    isBetter = true
-                } else {
-                    start += size
-                }
+                fewer.removeSubrange(start..<min(start + size, best.count))
+                if !fewer.isEmpty, holds(fewer, fails) { best = fewer } else { start += size }
             }
             size /= 2
         }
-        return isBetter
+        return best
+    }
+
+    private mutating func dropEntries(_ best: inout FaultScript, _ fails: (FaultScript) -> Bool) -> Bool {
+        let before = best
+        best.entries = fewest(of: before.entries) { entries in
+            var fewer = before
+            fewer.entries = entries
+            return fails(fewer)
+        }
+        return best.entries.count < before.entries.count
     }
 
     /// Halves what lasts, lets all begin sooner, and takes nodes out of splits.

@@ -1,0 +1,41 @@
+internal import Foundation
+internal import Simulation
+
+/// The figures of simulated builds, a column for each kind of placement; each column has one outcome a seed.
+struct BuildsTable: CustomStringConvertible {
+    var columns: [(name: String, outcomes: [BuildOutcome])]
+
+    var description: String {
+        let cells = columns.map { Self.figures($0.outcomes) }
+        let rows =
+            [[""] + columns.map(\.name)] + cells[0].indices.map { row in [cells[0][row].0] + cells.map { $0[row].1 } }
+        return rows.map { row in
+            row[0].padding(toLength: 40, withPad: " ", startingAt: 0)
+                + row.dropFirst().map { String(repeating: " ", count: max(1, 12 - $0.count)) + $0 }.joined()
+        }.joined(separator: "\n")
+    }
+
+    private static func figures(_ outcomes: [BuildOutcome]) -> [(String, String)] {
+        let sum = outcomes.reduce(into: BuildOutcome()) { $0.add($1) }
+        let text = { (value: Double, digits: Int) in String(format: "%.\(digits)f", value) }
+        let seeds = Double(outcomes.count)
+        return [
+            ("images", "\(sum.images)"),
+            ("  made of a lost result and its remake", "\(sum.imagesOfRemadeResults)"),
+            ("failed builds", "\(sum.failures.count)"),
+            ("images per hour", text(Double(sum.images) * 3_600 / max(1, sum.seconds), 0)),
+            ("executions", "\(sum.executions)"),
+            ("  of a key that had run before", "\(sum.repeats)"),
+            ("steps moved from a queue", "\(sum.moves)"),
+            ("MB moved per image", text(Double(sum.bytesMoved) / 1e6 / Double(max(1, sum.images)), 0)),
+            ("layers collected", "\(sum.layersCollected)"),
+            ("seconds in queues per execution", text(sum.waitSeconds / Double(max(1, sum.executions)), 1)),
+            ("seconds of the slowest small build", text(sum.smallSecondsMax, 1)),
+            ("seconds per seed", text(sum.seconds / seeds, 1)),
+            ("  lower bound", text(sum.boundSeconds / seeds, 1)),
+            ("time / lower bound", text(sum.ratio, 3)),
+            ("  of the worst seed", text(outcomes.map(\.ratio).max() ?? 1, 3)),
+            ("seeds that break an invariant", "\(outcomes.count { !$0.violations.isEmpty })"),
+        ]
+    }
+}

@@ -1,0 +1,92 @@
+internal import ArgumentParser
+internal import Foundation
+internal import Simulation
+internal import Synchronization
+
+extension BuildScript: ExpressibleByArgument {
+    /// Reads `--script`.
+    package init?(argument: String) { self.init(argument) }
+}
+
+/// `simulate builds`: whole builds on a cluster, their invariants, and their time beside the lower bound.
+struct BuildsCommand: ParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "builds", abstract: "Whole builds: invariants, throughput, and the time beside its lower bound.")
+
+    /// Builds in all runs of one search for a smaller script: about a minute.
+    private static let shrinkingBuildsMax = 30_000
+    /// Fewer runs leave a script too long to read; its seed replays it.
+    private static let shrinkingRunsMin = 50
+    /// Seeds whose scripts are cut down; the others are named.
+    private static let shrunkMax = 3
+
+    @Option(help: "Nodes of the cluster, 1 to 4,096.") var nodes = 8
+    @Option(help: "Slots of each node, 1 to 256.") var slots = 2
+    @Option(help: "Builds of each seed, 1 to 65,535.") var builds = 50
+    @Option(help: "Seeds, as 7 or 1..20.") var seeds = SeedRange(1...1)
+    @Flag(help: "Add joins, partitions, broken and slow links, full disks and nodes that refuse.") var faults = false
+    @Option(help: "Builds and faults instead of the seed's, as a failed run prints them.") var script: BuildScript?
+    @Flag(inversion: .prefixedNo, help: "Run each seed with random placement too.") var random = true
+    @Option(help: "End with 1 if the time of all seeds is more than so many times their lower bound.")
+    var ratioAtMost: Double?
+
+    func validate() throws {
+        for (name, value, most) in [("nodes", nodes, 4_096), ("slots", slots, 256), ("builds", builds, 65_535)]
+        where !(1...most).contains(value) {
+            throw ValidationError("--\(name) is \(value), allowed is 1 to \(most)")
+        }
+    }
+
+    func run() throws {
+        let all = try outcomes(random ? [.scored, .random] : [.scored])
+        let (scored, blind) = (Array(all.prefix(seeds.seeds.count)), Array(all.dropFirst(seeds.seeds.count)))
+        print("\(nodes) nodes with \(slots) slots, seeds \(seeds.defaultValueDescription)")
+        print(BuildsTable(columns: [("peerbuild", scored)] + (random ? [("random", blind)] : [])))
+        for (seed, outcome) in zip(seeds.seeds, scored) {
+            if let failure = outcome.failures.first { print("seed \(seed): a build failed: \(failure)") }
+        }
+        let failed = zip(seeds.seeds, scored).filter { !$0.1.violations.isEmpty }
+        for (index, (seed, outcome)) in failed.enumerated() { explain(seed, outcome, shrinks: index < Self.shrunkMax) }
+        for (seed, outcome) in zip(seeds.seeds, blind) {
+            if let violation = outcome.violations.first { print("error: seed \(seed), placed at random: \(violation)") }
+        }
+        let ratio = scored.reduce(into: BuildOutcome()) { $0.add($1) }.ratio
+        if let ratioAtMost, ratio > ratioAtMost {
+            print("error: the time is \(ratio) times the lower bound, allowed is \(ratioAtMost)")
+            throw ExitCode.failure
+        }
+        guard all.allSatisfy(\.violations.isEmpty) else { throw ExitCode.failure }
+    }
+
+    private func script(of seed: UInt64) -> BuildScript {
+        script ?? BuildScript(seed: seed, nodes: nodes, builds: builds, hasFaults: faults)
+    }
+
+    /// The outcomes of all seeds for one placement after the other; they run side by side, each in one thread.
+    private func outcomes(_ placements: [BuildRun.Placing]) throws -> [BuildOutcome] {
+        let runs = placements.flatMap { placement in seeds.seeds.map { (placement, $0) } }.map { placement, seed in
+            var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
+            run.placement = placement
+            return (run, script(of: seed))
+        }
+        let results = Mutex<[Int: Result<BuildOutcome, any Error>]>([:])
+        DispatchQueue.concurrentPerform(iterations: runs.count) { index in
+            let result = Result { try runs[index].0.run(runs[index].1) }
+            results.withLock { $0[index] = result }
+        }
+        return try results.withLock { $0 }.sorted { $0.key < $1.key }.map { try $0.value.get() }
+    }
+
+    private func explain(_ seed: UInt64, _ outcome: BuildOutcome, shrinks: Bool) {
+        print("error: seed \(seed): \(outcome.violations[0])")
+        let whole = script(of: seed)
+        let runs = min(300, Self.shrinkingBuildsMax / max(1, whole.entries.count))
+        guard shrinks, runs >= Self.shrinkingRunsMin else { return }
+        let smallest = BuildRun(seed: seed, nodes: nodes, slots: slots).shrink(
+            whole, keeping: outcome.violations[0],
+            runsMax: runs)
+        print(
+            "  replay: scripts/simulate builds --nodes \(nodes) --slots \(slots) --seeds \(seed) --script '\(smallest)'"
+        )
+    }
+}

@@ -1,0 +1,166 @@
+internal import CacheMap
+internal import ClusterModel
+internal import LLB
+internal import OCI
+internal import Solver
+
+/// The invariants of simulated builds; it sees all nodes as they are, and each violation begins with its invariant's name.
+///
+/// - `ends`: each build ends, with its result unless several faults came together, and leaves nothing behind.
+/// - `once`: a key runs again only if its run was stopped or its result collected, or if a fault has hit a node that ran
+///   or arbitrated it.
+/// - `mixed`: a home gives the steps of a build one result of each key, unless it has heard of a loss in between.
+/// - `collected`: no layer goes that a step on that node reads, that a peer pulls, or that a home there waits with.
+/// - `idle`: no slot is free for a second beside a step that has waited as long as its inputs would take to that node.
+///   A slot whose step fetches its inputs is not free. In a large cluster all inputs count, also those that the node has.
+/// - `starved`: no build begins three steps on a node while the step of a small build waits there: each
+///   has the rest of one round and its turn in the next.
+final class BuildAudit {
+    /// Between two looks at all slots.
+    static let period = Duration.milliseconds(250)
+    private static let idleSecondsMax = 1.0
+    /// Beyond so many nodes a queue takes any free one, and does not seek the one that has most of the inputs.
+    private static let searchedNodesMax = 10
+    /// Enough to tell what is wrong.
+    private static let violationsMax = 10
+
+    private struct Visit: Hashable {
+        var build: BuildID
+        var home: PeerID
+    }
+
+    private unowned let world: BuildWorld
+    private var runs: [CacheKey: [SimulatedRun]] = [:]
+    /// The result of each key that a home gave to a step of the build, and the losses that it had heard of by then.
+    private var given: [Visit: [CacheKey: (layer: Int, losses: Int)]] = [:]
+    private var freeSince: [MonotonicInstant?]
+    private let smallSteps: Set<Digest>
+    /// The builds that have begun a step before each waiting step of a small build.
+    private var passers: [ObjectIdentifier: (run: SimulatedRun, builds: [BuildID])] = [:]
+
+    init(_ world: BuildWorld) {
+        self.world = world
+        freeSince = Array(repeating: nil, count: world.settings.nodes)
+        smallSteps = Set(world.workload.builds.filter(\.isSmall).map(\.target.vertex))
+    }
+
+    private func violate(_ text: @autoclosure () -> String) {
+        guard world.outcome.violations.count < Self.violationsMax else { return }
+        world.outcome.violations.append("\(text()), after \((world.now - .zero).nanoseconds / 1_000_000) ms")
+    }
+
+    func note(startOf run: SimulatedRun) {
+        world.outcome.executions += 1
+        if runs[run.key] != nil { world.outcome.repeats += 1 }
+        for earlier in runs[run.key] ?? [] {
+            let isThere = earlier.phase != .over || earlier.made != nil && earlier.node.store.record(of: run.key) != nil
+            let involved = [earlier.node, run.node] + (earlier.arbiters + run.arbiters).map { world[$0] }
+            guard isThere, involved.allSatisfy({ $0.disturbedUntil < min(earlier.since, run.since) }) else { continue }
+            violate("once: \(run.key) runs on node \(run.node.number) after node \(earlier.node.number)")
+        }
+        runs[run.key, default: []].append(run)
+    }
+
+    func note(_ assignment: Assignment, of builds: [BuildID], at home: SimulatedNode) {
+        let losses = home.home.losses
+        for layer in assignment.inputs.compactMap({ $0.chain.layers.last?.number }) {
+            for build in builds {
+                let key = world.layers[layer].key
+                let before = given[Visit(build: build, home: home.id), default: [:]].updateValue(
+                    (layer, losses), forKey: key)
+                guard let before, before.layer != layer, before.losses == losses else { continue }
+                violate("mixed: build \(build) reads two results of \(key)")
+            }
+        }
+    }
+
+    func note(end result: Result<Assignment.Input, VertexFailure>, of build: BuildID, at home: SimulatedNode) {
+        given[Visit(build: build, home: home.id)] = nil
+        switch result {
+        case .success(let tree):
+            world.outcome.images += 1
+            var (seen, rest) = (Set<Int>(), tree.chain.layers.suffix(1).map(\.number))
+            while let next = rest.popLast() { if seen.insert(next).inserted { rest += world.layers[next].inputs } }
+            if Set(seen.map { world.layers[$0].key }).count < seen.count { world.outcome.imagesOfRemadeResults += 1 }
+        case .failure(let failure):
+            world.outcome.failures.append(failure.message)
+            if !world.excusesFailures { violate("ends: build \(build) fails: \(failure)") }
+        }
+    }
+
+    func note(removalOf layers: Set<Int>, at node: SimulatedNode) {
+        world.outcome.layersCollected += layers.count
+        let read = node.executor.runs.flatMap { $0.first.assignment.inputs.flatMap(\.chain.layers) }
+        let awaited = node.home.solver.awaitedResults.filter { $0.holders.contains(node.id) }.flatMap(\.layers)
+        for layer in read + awaited where layers.contains(layer.number) {
+            violate("collected: node \(node.number) removes layer \(layer.number), which it needs")
+        }
+    }
+
+    func note(_ layer: LayerDescriptor, wasServedBy node: SimulatedNode) {
+        if !node.store.holds(layer) {
+            violate("collected: node \(node.number) removed layer \(layer.number) during a pull")
+        }
+    }
+
+    /// A run gets a slot while these wait.
+    func note(_ run: SimulatedRun, passes waiting: [SimulatedRun]) {
+        for small in waiting where smallSteps.contains(small.first.assignment.vertex.digest) {
+            passers[ObjectIdentifier(small), default: (small, [])].builds.append(run.first.build)
+            guard passers[ObjectIdentifier(small)]?.builds.count(where: { $0 == run.first.build }) == 3 else {
+                continue
+            }
+            violate(
+                "starved: build \(run.first.build) keeps passing build \(small.first.build) on node \(run.node.number)")
+        }
+    }
+
+    func lookForIdleSlots() {
+        guard world.settings.placement == .scored else { return }
+        var idle: [SimulatedNode] = []
+        for node in world.nodes {
+            let load = node.slots.current
+            let isFree = node.isUp && load.running + load.queued + node.executor.arriving < world.settings.slots
+            // A step that has come between two looks has used the slot, also one that still asks for its claim.
+            let since =
+                isFree ? max(freeSince[node.number] ?? world.now, node.store.grewAt, node.executor.begunAt) : nil
+            freeSince[node.number] = since
+            if let since, isLong(max(since, node.disturbedUntil)) { idle.append(node) }
+        }
+        guard !idle.isEmpty else { return }
+        for node in world.nodes where isLong(node.disturbedUntil) && node.isUp {
+            for run in node.slots.waiting { check(run, beside: idle) }
+        }
+    }
+
+    private func isLong(_ since: MonotonicInstant) -> Bool {
+        since < world.now && (world.now - since).inSeconds > Self.idleSecondsMax
+    }
+
+    private func check(_ run: SimulatedRun, beside idle: [SimulatedNode]) {
+        let assignment = run.first.assignment
+        guard case .queued(let since) = run.phase, isLong(since), assignment.excluded.count < StepMoves.failuresMax
+        else { return }
+        let layers = QueueRelief.Step(number: 0, since: since, inputs: assignment.inputs).layers
+        let whole = layers.totalBytes
+        let shunned = run.first.shunned ?? assignment.excluded
+        for node in idle where !shunned.contains(node.id) {
+            let bytes = world.nodes.count > Self.searchedNodesMax ? whole : node.store.missingBytes(of: layers)
+            let pull = Duration.seconds(Double(bytes) / BuildWorkload.rate)
+            guard isLong(since + pull) else { continue }
+            return violate(
+                "idle: node \(node.number) is free while build \(run.first.build) waits on node \(run.node.number)")
+        }
+    }
+
+    /// Nothing is left to happen, or the time is over.
+    func conclude() {
+        guard world.open == 0 else { return violate("ends: \(world.open) builds have no end") }
+        for node in world.nodes where node.isUp {
+            guard !node.home.isEmpty || !node.executor.runs.isEmpty || node.claims.arbiter.heldCount > 0 else {
+                continue
+            }
+            violate("ends: node \(node.number) keeps vertices, runs or claims after the last build")
+        }
+    }
+}

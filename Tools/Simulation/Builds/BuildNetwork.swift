@@ -1,0 +1,80 @@
+internal import ClusterModel
+
+/// Streams and calls between simulated nodes: they deliver in order, or break, which each end notices by itself.
+final class BuildNetwork {
+    final class Stream {
+        let number: Int
+        unowned let opener: SimulatedNode
+        unowned let server: SimulatedNode
+        fileprivate let delay: Duration
+        fileprivate var isBroken = false
+        /// What each end does when it notices that the stream has broken.
+        var openerLost: (() -> Void)?
+        var serverLost: (() -> Void)?
+
+        fileprivate init(number: Int, from opener: SimulatedNode, to server: SimulatedNode, delay: Duration) {
+            self.number = number
+            self.opener = opener
+            self.server = server
+            self.delay = delay
+        }
+
+        /// Has `arrival` happen at one of the ends, unless the stream breaks before.
+        func send(to node: SimulatedNode, _ arrival: @escaping () -> Void) {
+            node.after(delay) { if !self.isBroken { arrival() } }
+        }
+    }
+
+    private unowned let world: BuildWorld
+    private var streams: [Int: Stream] = [:]
+    private var count = 0
+
+    init(_ world: BuildWorld) { self.world = world }
+
+    /// How long it takes a node to notice that another one is gone, or back.
+    func noticeTime() -> Duration { .milliseconds(1_000 + world.random.below(2_000)) }
+
+    private func delay(_ one: SimulatedNode, _ other: SimulatedNode) -> Duration {
+        .microseconds(one === other ? 100 : (500 + world.random.below(2_500)) * max(one.slowness, other.slowness))
+    }
+
+    func open(from opener: SimulatedNode, to server: SimulatedNode) -> Stream {
+        count += 1
+        let stream = Stream(number: count, from: opener, to: server, delay: delay(opener, server))
+        streams[count] = stream
+        if !opener.reaches(server) { cut(stream) }
+        return stream
+    }
+
+    /// Ends a stream in good order: no end hears of it again.
+    func close(_ stream: Stream) {
+        (stream.openerLost, stream.serverLost) = (nil, nil)
+        streams[stream.number] = nil
+    }
+
+    func closeAll() { for stream in Array(streams.values) { close(stream) } }
+
+    func breakStreams(where isCut: (Stream) -> Bool) {
+        let broken = streams.values.filter { !$0.isBroken && $0.opener !== $0.server && isCut($0) }
+        for stream in broken.sorted(by: { $0.number < $1.number }) { cut(stream) }
+    }
+
+    private func cut(_ stream: Stream) {
+        stream.isBroken = true
+        stream.opener.after(noticeTime()) { stream.openerLost?() }
+        stream.server.after(noticeTime()) { stream.serverLost?() }
+    }
+
+    /// Asks others at once; `then` has the answers that came within `limit`, in the order of the peers.
+    func ask<Answer>(
+        _ peers: [PeerID], for asker: SimulatedNode, within limit: Duration,
+        _ answer: @escaping (SimulatedNode) -> Answer, then: @escaping ([Answer]) -> Void
+    ) {
+        let slowest = peers.lazy.map { self.world[$0] }.max { $0.slowness < $1.slowness }
+        let delay = delay(asker, slowest ?? asker)
+        asker.after(delay) { [world] in
+            let answers = peers.map { world[$0] }.filter(asker.reaches).map(answer)
+            asker.after(answers.count == peers.count ? delay : limit - delay) { then(answers) }
+        }
+    }
+}

@@ -1,0 +1,70 @@
+/// Runs scripts of builds and faults on a simulated cluster; equal settings and scripts give equal outcomes.
+package struct BuildRun: Sendable {
+    /// How homes choose nodes.
+    package enum Placing: Sendable {
+        /// As real nodes do.
+        case scored
+        /// Each segment goes to any node and stays there.
+        case random
+    }
+
+    /// Decides the builds, and all chance in the run.
+    package var seed: UInt64
+    /// Nodes of the cluster, those that join later included.
+    package var nodes: Int
+    /// Steps that each node runs at once.
+    package var slots: Int
+    /// How homes choose nodes.
+    package var placement = Placing.scored
+    /// Without this, steps stay in their queues, and the invariant `idle` has to find that.
+    package var movesSteps = true
+
+    /// A cluster that works as a real one does.
+    package init(seed: UInt64, nodes: Int, slots: Int = 2) {
+        self.seed = seed
+        self.nodes = nodes
+        self.slots = slots
+    }
+
+    /// Runs the script and checks the invariants of `BuildAudit`.
+    ///
+    /// - Throws: when the workload makes a graph that is not valid.
+    package func run(_ script: BuildScript) throws -> BuildOutcome {
+        let workload = try BuildWorkload(seed: seed, numbers: script.builds)
+        let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
+        let world = BuildWorld(self, workload, script)
+        // Far more than a run needs that ends, whatever its faults.
+        world.run(secondsMax: 3_600 + 20 * bound)
+        world.outcome.boundSeconds = bound
+        return world.outcome
+    }
+
+    /// Cuts a script down to the builds and faults that it needs to break the same invariant as in `violation`.
+    package func shrink(_ script: BuildScript, keeping violation: String, runsMax: Int = 300) -> BuildScript {
+        let name = violation.prefix { $0 != ":" }
+        var shrinker = ScriptShrinker()
+        shrinker.runsMax = runsMax
+        var (best, before) = (script.entries, Int.max)
+        while best.count < before {
+            before = best.count
+            best = shrinker.fewest(of: best) {
+                (try? run(BuildScript($0)))?.violations.contains { $0.hasPrefix(name) } ?? false
+            }
+        }
+        return BuildScript(best)
+    }
+
+    /// When the slots have had so many seconds together; a node counts from its start to its death.
+    private func seconds(for work: Double, _ script: BuildScript) -> Double {
+        let changes = script.faults(among: nodes).filter { $0.fault == .kill || $0.fault == .join }
+        var present = Set(0..<nodes).subtracting(changes.filter { $0.fault == .join }.map(\.node))
+        var (rest, now) = (work, 0.0)
+        for (fault, node, second) in changes.sorted(by: { $0.second < $1.second }) {
+            let done = (Double(second) - now) * Double(present.count * slots)
+            guard done < rest else { break }
+            (rest, now) = (rest - done, Double(second))
+            if fault == .kill { present.remove(node) } else { present.insert(node) }
+        }
+        return now + rest / Double(max(1, present.count * slots))
+    }
+}

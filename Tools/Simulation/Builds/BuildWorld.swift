@@ -1,0 +1,162 @@
+internal import CacheMap
+internal import ClusterModel
+internal import OCI
+internal import Solver
+
+/// Whole builds over a virtual clock and network: each node runs the cores that a real one runs.
+///
+/// The parts of `SimulatedNode` stand in for the shells and carry effects out in the same order. Membership is not
+/// gossiped here: a node learns of each change after 1 to 3 s.
+final class BuildWorld {
+    /// A layer that a run made; its place among all is its name.
+    struct Layer {
+        var key: CacheKey
+        var bytes: Int64
+        var parent: Int?
+        /// The top layers of all that the run read.
+        var inputs: [Int]
+    }
+
+    private static let splitTime = Duration.seconds(20)
+    private static let filledBytes: Int64 = 2_000_000_000
+
+    let settings: BuildRun
+    let workload: BuildWorkload
+    private(set) var nodes: [SimulatedNode] = []
+    private(set) lazy var network = BuildNetwork(self)
+    private(set) lazy var audit = BuildAudit(self)
+    private(set) var now = MonotonicInstant.zero
+    var random: SplitMix64
+    var outcome = BuildOutcome()
+    var layers: [Layer] = []
+    /// The nodes that have recorded each key, and when.
+    var announced: [CacheKey: [(node: PeerID, since: MonotonicInstant)]] = [:]
+    /// Builds that have not ended.
+    private(set) var open: Int
+    private var heap = EventHeap<() -> Void>()
+    private let faults: [(fault: BuildScript.Fault, node: Int, second: Int)]
+
+    init(_ settings: BuildRun, _ workload: BuildWorkload, _ script: BuildScript) {
+        self.settings = settings
+        self.workload = workload
+        random = SplitMix64(seed: settings.seed)
+        open = workload.builds.count
+        faults = script.faults(among: settings.nodes)
+        nodes = (0..<settings.nodes).map { SimulatedNode(number: $0, in: self) }
+        for (fault, node, second) in faults {
+            if fault == .join { nodes[node].isUp = false }
+            after(.seconds(second)) { self.apply(fault, to: self.nodes[node]) }
+        }
+        for node in nodes where node.isUp { node.refreshView(of: nodes) }
+        for build in workload.builds { after(.seconds(build.arrivalSeconds)) { self.submit(build) } }
+    }
+
+    subscript(peer: PeerID) -> SimulatedNode { nodes[Int(peer.rawValue) - 1] }
+
+    /// Whether a build may fail: one fault, or lost nodes alone, are never a reason.
+    var excusesFailures: Bool {
+        faults.count { [.split, .reset, .fill, .refuse].contains($0.fault) } > 0 && faults.count > 1
+    }
+
+    func after(_ delay: Duration, _ happening: @escaping () -> Void) { heap.plan(happening, at: now + delay) }
+
+    /// Runs until nothing is left to happen, or until the limit.
+    func run(secondsMax: Double) {
+        every(.seconds(1)) { for node in self.nodes where node.isUp { node.gossip() } }
+        every(BuildAudit.period) { self.audit.lookForIdleSlots() }
+        // Leases matter only where something is collected.
+        if faults.contains(where: { $0.fault == .fill }) {
+            every(SimulatedStore.renewalPeriod) { for node in self.nodes where node.isUp { node.home.keepResults() } }
+        }
+        let end = MonotonicInstant.zero + .seconds(secondsMax)
+        while let (at, happening) = heap.next(), at < end {
+            now = at
+            happening()
+        }
+        audit.conclude()
+        heap = EventHeap()
+        network.closeAll()
+    }
+
+    private func every(_ period: Duration, _ happening: @escaping () -> Void) {
+        after(period) {
+            happening()
+            if self.open > 0 { self.every(period, happening) }
+        }
+    }
+
+    // MARK: Clients
+
+    /// The client goes to any node that is there.
+    private func submit(_ build: BuildWorkload.Build) {
+        let living = nodes.filter(\.isUp)
+        guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
+        living[random.below(living.count)].home.begin(build)
+    }
+
+    func ended(_ build: BuildWorkload.Build) {
+        open -= 1
+        outcome.seconds = (now - .zero).inSeconds
+        guard build.isSmall else { return }
+        outcome.smallSecondsMax = max(outcome.smallSecondsMax, outcome.seconds - build.arrivalSeconds)
+    }
+
+    // MARK: Faults
+
+    private func apply(_ fault: BuildScript.Fault, to node: SimulatedNode) {
+        switch fault {
+        case .kill:
+            node.isUp = false
+            node.disturb(for: nil)
+            node.executor.vanish()
+            for build in node.home.builds { after(.seconds(1)) { self.submit(build) } }
+            node.home.builds = []
+            changeMembers([node])
+        case .join:
+            node.isUp = true
+            node.disturb(for: .zero)
+            node.refreshView(of: nodes)
+            changeMembers([node])
+        case .split: split(behind: node)
+        case .reset:
+            node.disturb(for: .zero)
+            network.breakStreams { $0.opener === node || $0.server === node }
+        case .fill: node.store.capacity = Self.filledBytes
+        case .slow: node.slowness = 10
+        case .refuse, .deaf:
+            node.disturb(for: nil)
+            if fault == .refuse { node.refusesSteps = true } else { node.claims.isDeaf = true }
+        }
+    }
+
+    private func split(behind last: SimulatedNode) {
+        let side = nodes.filter { $0.id <= last.id }
+        for node in nodes { node.disturb(for: Self.splitTime) }
+        for node in side { node.side += 1 }
+        changeMembers(nodes)
+        after(Self.splitTime) {
+            for node in side { node.side -= 1 }
+            self.changeMembers(self.nodes)
+        }
+    }
+
+    private func changeMembers(_ changed: [SimulatedNode]) {
+        network.breakStreams { !$0.opener.reaches($0.server) }
+        for node in nodes { node.after(network.noticeTime()) { node.refreshView(of: changed) } }
+    }
+
+    // MARK: Layers
+
+    /// Times count: a step that runs twice makes two layers.
+    func makeLayer(_ layer: Layer) -> LayerDescriptor {
+        layers.append(layer)
+        let bytes = (0..<Digest.byteCount).map { UInt8(truncatingIfNeeded: (layers.count - 1) >> (8 * $0)) }
+        guard let id = Digest(bytes: bytes) else { preconditionFailure("a digest of \(bytes.count) bytes") }
+        return LayerDescriptor(id: id, bytes: layer.bytes)
+    }
+}
+
+extension LayerDescriptor {
+    /// Its place among the layers of a simulation.
+    var number: Int { id.bytes.prefix(4).reversed().reduce(0) { $0 << 8 | Int($1) } }
+}

@@ -1,0 +1,112 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Solver
+
+/// A node as an arbiter: it stands in for `ClaimBoard`.
+final class SimulatedClaims {
+    var arbiter = ClaimArbiter()
+    var isDeaf = false
+    /// Sends an effect to the claimant of each open claim.
+    private var claimants: [ClaimID: (ClaimArbiter.Effect) -> Void] = [:]
+
+    func open(_ id: ClaimID, for claim: SimulatedClaim, reply: @escaping (ClaimArbiter.Effect) -> Void) {
+        claimants[id] = reply
+        apply(arbiter.claim(claim.key, by: id, from: claim.node.id, rejecting: claim.rejected))
+    }
+
+    func end(_ id: ClaimID, with outcome: ClaimOutcome?) {
+        claimants[id] = nil
+        apply(outcome.map { arbiter.finish(id, with: $0) } ?? arbiter.release(id))
+    }
+
+    private func apply(_ effects: [ClaimArbiter.Effect]) {
+        for effect in effects {
+            switch effect {
+            case .grant(let id), .tell(let id, _), .answer(let id, _), .refuse(let id): claimants[id]?(effect)
+            }
+        }
+    }
+}
+
+/// A claimant's way to the right to a key: it stands in for `Claims`.
+final class SimulatedClaim {
+    enum Reply {
+        /// Also when no arbiter answers.
+        case granted
+        case held(by: PeerID)
+        case outcome(ClaimOutcome)
+        /// The arbiter that granted it has lost sight of this node.
+        case forgotten
+    }
+
+    /// When an arbiter dies, the node that runs the key tells the next one first.
+    private static let holderPrecedence = Duration.milliseconds(250)
+
+    let key: CacheKey
+    let rejected: PeerID?
+    unowned let node: SimulatedNode
+    /// Nil once the claim has ended.
+    var reply: ((Reply) -> Void)?
+    private(set) var asked: [PeerID] = []
+    private var search: ClaimSearch
+    private var stream: BuildNetwork.Stream?
+    private var isGranted = false
+
+    /// Begins to ask; replies come later.
+    init(_ key: CacheKey, rejecting rejected: PeerID? = nil, from node: SimulatedNode) {
+        self.key = key
+        self.rejected = rejected
+        self.node = node
+        search = ClaimSearch(key: key, claimant: node.id)
+        follow(.begun(members: node.peers))
+    }
+
+    /// Without an outcome the next in line gets the key.
+    func end(with outcome: ClaimOutcome? = nil) {
+        reply = nil
+        guard let stream else { return }
+        self.stream = nil
+        stream.send(to: stream.server) { [world = node.world] in
+            world.network.close(stream)
+            stream.server.claims.end(ClaimID(number: UInt64(stream.number)), with: outcome)
+        }
+    }
+
+    private func follow(_ event: ClaimSearch.Event) {
+        guard case .ask(let peer) = search.handle(event) else { return node.after(.zero) { self.reply?(.granted) } }
+        asked.append(peer)
+        let arbiter = node.world[peer]
+        let stream = node.world.network.open(from: node, to: arbiter)
+        let id = ClaimID(number: UInt64(stream.number))
+        self.stream = stream
+        stream.openerLost = { self.lost() }
+        stream.serverLost = { arbiter.claims.end(id, with: nil) }
+        stream.send(to: arbiter) { [self] in
+            guard arbiter === node || !arbiter.claims.isDeaf else {
+                return stream.send(to: node) { self.heard(.refuse(id)) }
+            }
+            arbiter.claims.open(id, for: self) { effect in stream.send(to: stream.opener) { self.heard(effect) } }
+        }
+    }
+
+    private func heard(_ effect: ClaimArbiter.Effect) {
+        switch effect {
+        case .grant:
+            isGranted = true
+            reply?(.granted)
+        case .tell(_, let holder): reply?(.held(by: holder))
+        case .answer(_, let outcome): reply?(.outcome(outcome))
+        case .refuse:
+            if let stream { node.world.network.close(stream) }
+            lost()
+        }
+    }
+
+    private func lost() {
+        stream = nil
+        guard !isGranted else { return reply?(.forgotten) ?? () }
+        node.after(Self.holderPrecedence) { [self] in
+            if reply != nil { follow(.unanswered(members: node.peers)) }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Solver
+
+/// A vertex that a home gave to a node.
+final class SimulatedExecution {
+    enum Outcome {
+        case executed(FoundRecord)
+        /// Somebody else had run it.
+        case merged(FoundRecord)
+        case refused(VertexFailure)
+        case inputLost(Int)
+        case givenBack(for: PeerID)
+
+        var record: FoundRecord? {
+            switch self {
+            case .executed(let record), .merged(let record): record
+            case .refused, .inputLost, .givenBack: nil
+            }
+        }
+    }
+
+    let assignment: Assignment
+    let cost: BuildWorkload.Cost
+    let build: BuildID
+    let home: PeerID
+    /// Nodes that it must not be given back for; nil when it has to stay.
+    let shunned: [PeerID]?
+    var course = StepCourse()
+    /// Tells the home; nil once that was done, or the home wants it no more.
+    var answer: ((Outcome) -> Void)?
+    /// The claim that it waits with.
+    var claim: SimulatedClaim?
+    /// The run that it waits for, here or at another node, and its number in that run's audience.
+    var seat: (run: SimulatedRun, number: Int)?
+
+    init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, home: PeerID, shunned: [PeerID]?) {
+        self.assignment = assignment
+        self.cost = cost
+        self.build = build
+        self.home = home
+        self.shunned = shunned
+    }
+}
+
+/// A step on a node, for all who wait for it.
+final class SimulatedRun {
+    enum Phase: Equatable {
+        case fetching
+        case queued(since: MonotonicInstant)
+        case running
+        case over
+    }
+
+    let number: Int
+    unowned let node: SimulatedNode
+    /// The execution that began it.
+    let first: SimulatedExecution
+    let since: MonotonicInstant
+    /// Executions on this node that came later and were granted the key too.
+    var joiners: [SimulatedExecution] = []
+    var audience = StepAudience()
+    /// Nil for a run that nobody can join.
+    var claims: [SimulatedClaim]?
+    /// All nodes that were asked for its key.
+    var arbiters: [PeerID] = []
+    var phase = Phase.fetching
+    /// The layer that it made.
+    var made: Int?
+
+    init(number: Int, on node: SimulatedNode, for first: SimulatedExecution) {
+        self.number = number
+        self.node = node
+        self.first = first
+        since = node.world.now
+    }
+
+    var key: CacheKey { first.assignment.key }
+}

@@ -1,0 +1,110 @@
+internal import ClusterModel
+internal import Solver
+
+/// The slots of a node and its queue: it stands in for `Slots`, `WaitingSteps` and `QueueScout`.
+///
+/// The node has a processor for each slot. Steps in spare slots bring none: all steps slow down alike while those run.
+final class SimulatedSlots {
+    private unowned let node: SimulatedNode
+    private var queue: SlotQueue
+    private var relief: QueueRelief
+    /// The oldest first.
+    private(set) var waiting: [SimulatedRun] = []
+    private var movable: [QueueRelief.Step] = []
+    private var isScouting = false
+    private var wakeAt: MonotonicInstant?
+    /// The steps that run, with the work that each had left at `countedAt`.
+    private var working: [(run: SimulatedRun, seconds: Double)] = []
+    private var countedAt = MonotonicInstant.zero
+    /// Times that the steps have changed: an end that was planned before does not count.
+    private var changes = 0
+    private var world: BuildWorld { node.world }
+
+    init(_ node: SimulatedNode) {
+        self.node = node
+        let slots = node.world.settings.slots
+        queue = SlotQueue(slots: slots, spareSlots: SlotQueue.spareSlots(beside: slots), waitingMax: .max)
+        relief = QueueRelief(node: node.id)
+    }
+
+    var current: (running: Int, queued: Int) { (queue.runningCount, queue.waitingCount) }
+
+    var seeksSlots: Bool { movable.contains { $0.goesAnywhere(at: world.now) } }
+
+    func add(_ run: SimulatedRun) {
+        let execution = run.first
+        run.phase = .queued(since: world.now)
+        waiting.append(run)
+        if let shunned = execution.shunned, world.settings.movesSteps {
+            movable.append(
+                QueueRelief.Step(
+                    number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned))
+        }
+        decide(.requested(run.number, SlotRequest(build: execution.build, isFromPeer: execution.home != node.id)))
+        if !isScouting { scoutLater() }
+    }
+
+    /// The run has ended, or waits no longer.
+    func remove(_ run: SimulatedRun) {
+        _ = take(run.number)
+        changeWork { $0.removeAll { $0.run === run } }
+        decide(.left(run.number))
+    }
+
+    /// The step begins in its slot.
+    func work(on run: SimulatedRun) { changeWork { $0.append((run, run.first.cost.seconds)) } }
+
+    private var speed: Double { min(1, Double(queue.slots) / Double(max(1, working.count))) }
+
+    private func changeWork(_ change: (inout [(run: SimulatedRun, seconds: Double)]) -> Void) {
+        let done = (world.now - countedAt).inSeconds * speed
+        for index in working.indices { working[index].seconds -= done }
+        countedAt = world.now
+        change(&working)
+        changes += 1
+        guard let (run, seconds) = working.min(by: { $0.seconds < $1.seconds }) else { return }
+        node.after(.seconds(max(0, seconds) / speed)) { [self, planned = changes] in
+            if changes == planned { node.executor.complete(run) }
+        }
+    }
+
+    private func take(_ number: Int) -> SimulatedRun? {
+        guard let index = waiting.firstIndex(where: { $0.number == number }) else { return nil }
+        movable.removeAll { $0.number == number }
+        return waiting.remove(at: index)
+    }
+
+    private func decide(_ event: SlotQueue.Event) {
+        for case .grant(let number, _) in queue.handle(event, at: world.now) {
+            guard let run = take(number) else { continue }
+            world.audit.note(run, passes: waiting)
+            node.executor.begin(run)
+        }
+        guard let next = queue.wakeAt, next != wakeAt else { return }
+        wakeAt = next
+        node.after(next - world.now) { self.decide(.woke) }
+    }
+
+    private func scoutLater() {
+        isScouting = !movable.isEmpty
+        if isScouting { node.after(QueueRelief.period) { [self] in scout(.due(movable, peers: node.known)) } }
+    }
+
+    private func scout(_ event: QueueRelief.Event) {
+        for effect in relief.handle(event, at: world.now) {
+            switch effect {
+            case .giveBack(let number, let free):
+                guard let run = take(number) else { continue }
+                world.outcome.moves += 1
+                node.executor.end(run, .givenBack(for: free))
+            case .ask(let question):
+                return world.network.ask(question.peers, for: node, within: QueueRelief.answerLimit) {
+                    $0.offer(question)
+                } then: {
+                    self.scout(.offered($0))
+                }
+            }
+        }
+        scoutLater()
+    }
+}

@@ -1,0 +1,195 @@
+internal import CacheMap
+internal import ClusterModel
+internal import DiskAccount
+internal import OCI
+internal import Ports
+internal import Solver
+
+/// The layers and records of a node: it stands in for `RecordIndex`, `LayerFetcher` and `DiskKeeper`.
+///
+/// A link carries one layer at a time in each direction. A step gets the whole of each input, and nothing ahead of time.
+final class SimulatedStore {
+    private struct Held {
+        var id: Digest
+        var lastUsed: MonotonicInstant
+        var leasedUntil = MonotonicInstant.zero
+    }
+
+    /// As `RecordIndex` and `LeaseRenewal` have them.
+    private static let leaseTime = Duration.seconds(30)
+    static let renewalPeriod = Duration.seconds(8)
+    static let diskFull = SimulatedExecution.Outcome.refused(VertexFailure("the disk is full", blame: .node(.disk)))
+
+    private unowned let node: SimulatedNode
+    /// Bytes that other programs leave; nil is more than the workload needs.
+    var capacity: Int64?
+    /// When the last layer came.
+    private(set) var grewAt = MonotonicInstant.zero
+    private var layers: [Int: Held] = [:]
+    private var total: Int64 = 0
+    private var records: [CacheKey: FoundRecord] = [:]
+    /// Layers on their way here, with those who wait for them.
+    private var pulls: [Int: [() -> Void]] = [:]
+    /// When its link has received and sent all that is on it.
+    private var receivesUntil = MonotonicInstant.zero
+    private var sendsUntil = MonotonicInstant.zero
+    private var world: BuildWorld { node.world }
+
+    init(_ node: SimulatedNode) { self.node = node }
+
+    func holds(_ layer: LayerDescriptor) -> Bool { holds(number: layer.number) }
+
+    func holds(number: Int) -> Bool { layers[number] != nil }
+
+    func missingBytes(of wanted: [LayerDescriptor]) -> Int64 { wanted.reduce(0) { $0 + (holds($1) ? 0 : $1.bytes) } }
+
+    // MARK: Records
+
+    /// Its record of a key; a record goes with any of its layers.
+    func record(of key: CacheKey) -> FoundRecord? {
+        records[key].flatMap { $0.result.layers.allSatisfy(holds) ? $0 : nil }
+    }
+
+    /// The same for a peer, who may come for the layers.
+    func promise(_ key: CacheKey) -> FoundRecord? {
+        let record = record(of: key)
+        if let record { lease(record.result) }
+        return record
+    }
+
+    func confirm(_ key: CacheKey, at holder: PeerID, then: @escaping (FoundRecord?) -> Void) {
+        let asked = holder == node.id || node.peers.contains(holder) ? [holder] : []
+        world.network.ask(
+            asked, for: node, within: .seconds(5), { $0.store.promise(key) }, then: { then($0.first ?? nil) })
+    }
+
+    func add(_ record: FoundRecord, as keys: [CacheKey]) {
+        for key in keys where records.updateValue(record, forKey: key) == nil {
+            world.announced[key, default: []].append((node.id, world.now))
+        }
+    }
+
+    func addResult(of run: SimulatedRun) -> FoundRecord {
+        let assignment = run.first.assignment
+        let root = assignment.inputs.first?.chain ?? .scratch
+        let layer = world.makeLayer(
+            BuildWorld.Layer(
+                key: run.key, bytes: run.first.cost.bytes, parent: root.layers.last?.number,
+                inputs: assignment.inputs.compactMap { $0.chain.layers.last?.number }))
+        insert(layer)
+        run.made = layer.number
+        let record = FoundRecord(
+            canonicalKey: run.key, result: VertexResult(outputs: [root.appending(layer)], holders: [node.id]))
+        add(record, as: [run.key] + assignment.aliases)
+        return record
+    }
+
+    func lease(_ result: VertexResult) { for layer in result.layers { lease(layer.number, until: world.now) } }
+
+    private func lease(_ number: Int, until use: MonotonicInstant) {
+        guard let held = layers[number] else { return }
+        layers[number] = Held(
+            id: held.id, lastUsed: world.now, leasedUntil: max(held.leasedUntil, use + Self.leaseTime))
+    }
+
+    private func insert(_ layer: LayerDescriptor) {
+        if layers.updateValue(Held(id: layer.id, lastUsed: world.now), forKey: layer.number) == nil {
+            total += layer.bytes
+        }
+        grewAt = world.now
+    }
+
+    // MARK: Pulls
+
+    /// Brings the inputs here, layer by layer; `then` gets what ends the run, if something does.
+    func fetchInputs(of run: SimulatedRun, then: @escaping (SimulatedExecution.Outcome?) -> Void) {
+        guard run.phase == .fetching else { return }
+        for (index, input) in run.first.assignment.inputs.enumerated() {
+            guard let layer = input.chain.layers.first(where: { !holds($0) }) else { continue }
+            let again = { self.fetchInputs(of: run, then: then) }
+            guard pulls[layer.number] == nil else { return pulls[layer.number, default: []].append(again) }
+            let sources = input.holders.map { world[$0] }.filter { node.reaches($0) && $0.store.holds(layer) }
+            guard let source = sources.min(by: { $0.store.sendsUntil < $1.store.sendsUntil }) else {
+                return node.after(.seconds(1)) { then(.inputLost(index)) }
+            }
+            guard makeRoom(for: layer.bytes) else { return then(Self.diskFull) }
+            for layer in input.chain.layers { source.store.lease(layer.number, until: world.now) }
+            pulls[layer.number] = [again]
+            return pull(layer, from: source)
+        }
+        then(nil)
+    }
+
+    private func pull(_ layer: LayerDescriptor, from source: SimulatedNode) {
+        let time = Duration.seconds(Double(layer.bytes) / BuildWorkload.rate)
+        receivesUntil = max(world.now, receivesUntil) + time * node.slowness
+        source.store.sendsUntil = max(world.now, source.store.sendsUntil) + time * source.slowness
+        let end = max(receivesUntil, source.store.sendsUntil)
+        source.store.lease(layer.number, until: end)
+        node.after(end - world.now) { [self] in
+            if node.reaches(source) {
+                world.audit.note(layer, wasServedBy: source)
+                world.outcome.bytesMoved += layer.bytes
+                insert(layer)
+            }
+            for next in pulls.removeValue(forKey: layer.number) ?? [] { next() }
+        }
+    }
+
+    // MARK: Collection
+
+    /// Removes what `PlanSearch` finds; false when the bytes do not fit even then.
+    func makeRoom(for bytes: Int64) -> Bool {
+        guard let capacity else { return true }
+        let limits = DiskLimits()
+        let free = capacity - total
+        if limits.ceiling(on: capacity, share: capacity).admits(bytes, total: total, free: free) { return true }
+        let report = DiskUsageReport(records: usage(), freeBytes: free, diskBytes: capacity)
+        var search = PlanSearch(report, limits, for: bytes, isUrgent: bytes > free, now: world.now.nanoseconds)
+        while let step = try? search.next() {
+            switch step {
+            case .ask(let things): search.answered(things, promised: Set(things.filter(isPromised).map(\.id)))
+            case .found(let plan, _):
+                let numbers = plan.removals.compactMap { Int($0.id) }
+                world.audit.note(removalOf: Set(numbers), at: node)
+                for number in numbers where layers.removeValue(forKey: number) != nil {
+                    total -= world.layers[number].bytes
+                }
+                return bytes <= capacity - total
+            }
+        }
+        preconditionFailure("the usual limits have a filter that cannot be read")
+    }
+
+    private func isPromised(_ thing: CacheUsage) -> Bool {
+        guard let number = Int(thing.id),
+            let keeper = thing.keepers.map({ world[$0] }).first(where: {
+                node.reaches($0) && $0.store.holds(number: number)
+            })
+        else { return false }
+        keeper.store.lease(number, until: world.now)
+        return true
+    }
+
+    /// Only the newest layer of a tree is marked as used: the plan has to keep what that was made from.
+    private func usage() -> [CacheUsage] {
+        let trees = node.executor.runs.flatMap { $0.first.assignment.inputs.map(\.chain.layers) }
+        let awaited = node.home.solver.awaitedResults.filter { $0.holders.contains(node.id) }.map(\.layers)
+        let used = Set((trees + awaited).compactMap { $0.last(where: holds)?.number })
+        return layers.sorted { $0.key < $1.key }.map { number, held in
+            let layer = world.layers[number]
+            var usage = CacheUsage(
+                id: "\(number)", kind: "regular", size: layer.bytes, created: held.lastUsed.nanoseconds)
+            usage.parents = layer.parent.map { ["\($0)"] } ?? []
+            usage.isInUse = used.contains(number) || held.leasedUntil > world.now
+            let holders = node.peers.filter { world[$0].store.holds(number: number) }
+            usage.keepers = CopyOrder.keepers(of: held.id, among: Set(holders), before: node.id)
+            return usage
+        }
+    }
+}
+
+extension VertexResult {
+    /// The layers of the one output that simulated steps have.
+    var layers: [LayerDescriptor] { outputs.first??.layers ?? [] }
+}
