@@ -43,6 +43,7 @@ package struct ExecutionService: Sendable {
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
+            execution.buildPriority = BuildPriority(code: request.priority)
             return try await serve(stream, StepEventQueue(), link) { [execution] in
                 try await executor.execute(execution, $0)
             }

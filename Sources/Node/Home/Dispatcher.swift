@@ -34,6 +34,8 @@ struct Dispatcher: Sendable {
         var avoided: Set<String> = []
         /// As in `Execution`.
         var shunned: [PeerID]?
+        /// Its priority and limit, and the build that it counts against.
+        var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
     }
 
     enum Outcome: Sendable {
@@ -60,14 +62,22 @@ struct Dispatcher: Sendable {
     /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
     let keepsSecrets: Bool
     let logger: Logger
+    let gate = DispatchGate()
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
+            return .failed(VertexFailure("\(error)"))
+        }
+    }
+
+    private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
         // Nodes of an earlier version read no repositories, and the home is as near to the remote as any.
         let isRepository = SourceIdentification.repository(of: work.vertex) != nil
-        let request = PlacementRequest(
+        var request = PlacementRequest(
             assignment: work.assignment, platform: work.vertex.operation.placedPlatform, segment: work.segment,
             staysHome: hasSecrets || isRepository)
+        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority)
         var work = work
         // Where nobody else may take the step it runs without what is optional.
         if work.assignment.seeksDevices, !hasSecrets, !dialer.livePeers.isEmpty {
@@ -169,6 +179,7 @@ struct Dispatcher: Sendable {
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
         execution.shunned = work.shunned
+        execution.buildPriority = work.terms.terms.priority
         do {
             let outcome =
                 node == dialer.selfID

@@ -8,6 +8,7 @@ struct NodeSettings: Sendable {
         case name, root, addr, bind, advertise, join, slots, label, platform, insecure, runtime, mdns
         case clusterKeyFile = "cluster-key-file"
         case clusterName = "cluster-name"
+        case spareSlots = "spare-slots"
         case logLevel = "log-level"
         case logFormat = "log-format"
         case authority = "tlscacert"
@@ -22,6 +23,7 @@ struct NodeSettings: Sendable {
         case networkMode = "network-mode"
         case networkRange = "network-range"
         case mapBudget = "map-budget"
+        case copiesContexts = "context-copies"
         case packetLimit = "packet-limit"
         case keyGrace = "key-grace"
         case rateLimit = "transfer-rate-limit"

@@ -4,20 +4,23 @@ package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
     case normal = 0
     case high = 1
 
+    /// Reads what a peer sent; a number beyond those that this version knows is the nearest one.
+    package init(code: Int32) { self = code < 0 ? .low : code > 0 ? .high : .normal }
+
     package static func < (left: BuildPriority, right: BuildPriority) -> Bool { left.rawValue < right.rawValue }
 }
 
 /// A step that wants a slot, with everything that its place in line depends on.
 package struct SlotRequest: Hashable, Sendable {
     package var build: BuildID
-    /// Whether a peer sent the step. It then goes first among equals: finishing beats starting.
+    /// Whether a peer sent the step, which then goes first among equals: finishing beats starting.
     package var isFromPeer: Bool
     package var priority: BuildPriority
     /// The step waits while this many steps of its build run; nil for no limit.
     package var stepsMax: Int?
     /// The step's coarse name (`RunTimeEstimates.coarse`), by which its memory is learned.
     package var name: String
-    /// The step's own limit of memory: it cannot need more. Nil for none.
+    /// The step's own limit of memory, which it cannot exceed; nil for none.
     package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
     package var isAlone: Bool

@@ -84,7 +84,9 @@ final class SimulatedHome {
             world.audit.note(assignment, of: solver.builds(of: assignment.vertex), at: node)
             start(assignment.vertex) { job, report in
                 let names = assignment.rest.compactMap { self.solver.vertex($0)?.name }
-                self.dispatch(StepMoves(PlacementRequest(assignment: assignment, segment: names)), job, report)
+                var request = PlacementRequest(assignment: assignment, segment: names)
+                request.step = self.solver.builds(of: assignment.vertex).first.map { SlotRequest(build: $0) }
+                self.dispatch(StepMoves(request), job, report)
             }
         case .cancel(let id):
             let job = jobs.removeValue(forKey: id)

@@ -86,9 +86,11 @@ final class SimulatedNode {
     func offer(_ question: PlacementQuestion) -> Candidate {
         let load = Candidate.load(slots.current, arriving: executor.arriving, slots: world.settings.slots)
         let input = question.layers.prefix(question.primary)
-        return Candidate(
+        var offer = Candidate(
             peer: id, slots: world.settings.slots, running: load.running, queued: load.queued,
             bytesToPull: store.missingBytes(of: question.layers),
             holdsPrimaryInput: !input.isEmpty && input.allSatisfy(store.holds), seeksSlots: slots.seeksSlots)
+        offer.lendsSlot = question.step.map(slots.wouldLend) ?? false
+        return offer
     }
 }

@@ -31,6 +31,8 @@ final class SimulatedSlots {
 
     var seeksSlots: Bool { movable.contains { $0.goesAnywhere(at: world.now) } }
 
+    func wouldLend(to step: SlotRequest) -> Bool { queue.wouldLend(to: step, at: world.now) }
+
     func add(_ run: SimulatedRun) {
         let execution = run.first
         run.phase = .queued(since: world.now)

@@ -276,6 +276,11 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// How many of them, from the front, make up the primary input.
   package var primary: UInt32 = 0
 
+  /// As in `ExecuteRequest`; without a build no spare slot is offered.
+  package var group: String = String()
+
+  package var priority: Int32 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -302,6 +307,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
 
   /// It asks other nodes for free slots itself, and has a step for any that it finds.
   package var seeksSlots: Bool = false
+
+  /// The step would start at once in a spare slot.
+  package var lendsSlot: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -332,52 +340,108 @@ package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
 }
 
 /// Service "execute": run one vertex. Cancelled by resetting the stream.
-package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
   /// What the home node finds the step's clients by.
-  package var build: String = String()
+  package var build: String {
+    get {_storage._build}
+    set {_uniqueStorage()._build = newValue}
+  }
 
-  package var home: UInt64 = 0
+  package var home: UInt64 {
+    get {_storage._home}
+    set {_uniqueStorage()._home = newValue}
+  }
 
   /// Empty: join the run of the key, if the node has one.
-  package var operation: Data = Data()
+  package var operation: Data {
+    get {_storage._operation}
+    set {_uniqueStorage()._operation = newValue}
+  }
 
-  package var name: String = String()
+  package var name: String {
+    get {_storage._name}
+    set {_uniqueStorage()._name = newValue}
+  }
 
-  package var key: Data = Data()
+  package var key: Data {
+    get {_storage._key}
+    set {_uniqueStorage()._key = newValue}
+  }
 
-  package var aliases: [Data] = []
+  package var aliases: [Data] {
+    get {_storage._aliases}
+    set {_uniqueStorage()._aliases = newValue}
+  }
 
-  package var inputs: [Peerbuild_Peer_V1_Input] = []
+  package var inputs: [Peerbuild_Peer_V1_Input] {
+    get {_storage._inputs}
+    set {_uniqueStorage()._inputs = newValue}
+  }
 
-  package var entitlements: [String] = []
+  package var entitlements: [String] {
+    get {_storage._entitlements}
+    set {_uniqueStorage()._entitlements = newValue}
+  }
 
-  package var resources: Data = Data()
+  package var resources: Data {
+    get {_storage._resources}
+    set {_uniqueStorage()._resources = newValue}
+  }
 
-  package var ignoresCache: Bool = false
+  package var ignoresCache: Bool {
+    get {_storage._ignoresCache}
+    set {_uniqueStorage()._ignoresCache = newValue}
+  }
 
-  package var hasSession_p: Bool = false
+  package var hasSession_p: Bool {
+    get {_storage._hasSession_p}
+    set {_uniqueStorage()._hasSession_p = newValue}
+  }
 
   /// The build that it runs for first: nodes share out their slots by it.
-  package var group: String = String()
+  package var group: String {
+    get {_storage._group}
+    set {_uniqueStorage()._group = newValue}
+  }
 
   /// A client may look into what a failure leaves behind: keep it.
-  package var debuggable: Bool = false
+  package var debuggable: Bool {
+    get {_storage._debuggable}
+    set {_uniqueStorage()._debuggable = newValue}
+  }
 
   /// What later vertices of the segment read and that exists already.
-  package var prefetch: [Peerbuild_Peer_V1_Prefetch] = []
+  package var prefetch: [Peerbuild_Peer_V1_Prefetch] {
+    get {_storage._prefetch}
+    set {_uniqueStorage()._prefetch = newValue}
+  }
 
   /// While the step waits for a slot it may be given back for a node that has a free one, but for none of `shunned`.
-  package var movable: Bool = false
+  package var movable: Bool {
+    get {_storage._movable}
+    set {_uniqueStorage()._movable = newValue}
+  }
 
-  package var shunned: [UInt64] = []
+  package var shunned: [UInt64] {
+    get {_storage._shunned}
+    set {_uniqueStorage()._shunned = newValue}
+  }
+
+  /// Of the most urgent build that wants it: below 0 low, above 0 high.
+  package var priority: Int32 {
+    get {_storage._priority}
+    set {_uniqueStorage()._priority = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 /// Service "prefetch", without an answer, and part of "execute": a tree, or the part of it that will be read, may come
@@ -1696,7 +1760,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}group\0\u{1}priority\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1706,6 +1770,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
+      case 70: try { try decoder.decodeSingularStringField(value: &self.group) }()
+      case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       default: break
       }
     }
@@ -1718,12 +1784,20 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.primary != 0 {
       try visitor.visitSingularUInt32Field(value: self.primary, fieldNumber: 2)
     }
+    if !self.group.isEmpty {
+      try visitor.visitSingularStringField(value: self.group, fieldNumber: 70)
+    }
+    if self.priority != 0 {
+      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_OfferRequest, rhs: Peerbuild_Peer_V1_OfferRequest) -> Bool {
     if lhs.layers != rhs.layers {return false}
     if lhs.primary != rhs.primary {return false}
+    if lhs.group != rhs.group {return false}
+    if lhs.priority != rhs.priority {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1731,7 +1805,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}5seeks_slots\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}5seeks_slots\0\u{4}\u{a}lends_slot\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1747,6 +1821,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 6: try { try decoder.decodeSingularBoolField(value: &self.holdsPrimary) }()
       case 7: try { try decoder.decodeSingularDoubleField(value: &self.speed) }()
       case 60: try { try decoder.decodeSingularBoolField(value: &self.seeksSlots) }()
+      case 70: try { try decoder.decodeSingularBoolField(value: &self.lendsSlot) }()
       default: break
       }
     }
@@ -1777,6 +1852,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.seeksSlots != false {
       try visitor.visitSingularBoolField(value: self.seeksSlots, fieldNumber: 60)
     }
+    if self.lendsSlot != false {
+      try visitor.visitSingularBoolField(value: self.lendsSlot, fieldNumber: 70)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1789,6 +1867,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.holdsPrimary != rhs.holdsPrimary {return false}
     if lhs.speed != rhs.speed {return false}
     if lhs.seeksSlots != rhs.seeksSlots {return false}
+    if lhs.lendsSlot != rhs.lendsSlot {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1835,104 +1914,177 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0")
+
+  fileprivate class _StorageClass {
+    var _build: String = String()
+    var _home: UInt64 = 0
+    var _operation: Data = Data()
+    var _name: String = String()
+    var _key: Data = Data()
+    var _aliases: [Data] = []
+    var _inputs: [Peerbuild_Peer_V1_Input] = []
+    var _entitlements: [String] = []
+    var _resources: Data = Data()
+    var _ignoresCache: Bool = false
+    var _hasSession_p: Bool = false
+    var _group: String = String()
+    var _debuggable: Bool = false
+    var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
+    var _movable: Bool = false
+    var _shunned: [UInt64] = []
+    var _priority: Int32 = 0
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _build = source._build
+      _home = source._home
+      _operation = source._operation
+      _name = source._name
+      _key = source._key
+      _aliases = source._aliases
+      _inputs = source._inputs
+      _entitlements = source._entitlements
+      _resources = source._resources
+      _ignoresCache = source._ignoresCache
+      _hasSession_p = source._hasSession_p
+      _group = source._group
+      _debuggable = source._debuggable
+      _prefetch = source._prefetch
+      _movable = source._movable
+      _shunned = source._shunned
+      _priority = source._priority
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
-      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.home) }()
-      case 3: try { try decoder.decodeSingularBytesField(value: &self.operation) }()
-      case 4: try { try decoder.decodeSingularStringField(value: &self.name) }()
-      case 5: try { try decoder.decodeSingularBytesField(value: &self.key) }()
-      case 6: try { try decoder.decodeRepeatedBytesField(value: &self.aliases) }()
-      case 7: try { try decoder.decodeRepeatedMessageField(value: &self.inputs) }()
-      case 8: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
-      case 9: try { try decoder.decodeSingularBytesField(value: &self.resources) }()
-      case 10: try { try decoder.decodeSingularBoolField(value: &self.ignoresCache) }()
-      case 11: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
-      case 12: try { try decoder.decodeSingularStringField(value: &self.group) }()
-      case 41: try { try decoder.decodeSingularBoolField(value: &self.debuggable) }()
-      case 60: try { try decoder.decodeRepeatedMessageField(value: &self.prefetch) }()
-      case 61: try { try decoder.decodeSingularBoolField(value: &self.movable) }()
-      case 62: try { try decoder.decodeRepeatedFixed64Field(value: &self.shunned) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularStringField(value: &_storage._build) }()
+        case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._home) }()
+        case 3: try { try decoder.decodeSingularBytesField(value: &_storage._operation) }()
+        case 4: try { try decoder.decodeSingularStringField(value: &_storage._name) }()
+        case 5: try { try decoder.decodeSingularBytesField(value: &_storage._key) }()
+        case 6: try { try decoder.decodeRepeatedBytesField(value: &_storage._aliases) }()
+        case 7: try { try decoder.decodeRepeatedMessageField(value: &_storage._inputs) }()
+        case 8: try { try decoder.decodeRepeatedStringField(value: &_storage._entitlements) }()
+        case 9: try { try decoder.decodeSingularBytesField(value: &_storage._resources) }()
+        case 10: try { try decoder.decodeSingularBoolField(value: &_storage._ignoresCache) }()
+        case 11: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
+        case 12: try { try decoder.decodeSingularStringField(value: &_storage._group) }()
+        case 41: try { try decoder.decodeSingularBoolField(value: &_storage._debuggable) }()
+        case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
+        case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
+        case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
+        case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.build.isEmpty {
-      try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
-    }
-    if self.home != 0 {
-      try visitor.visitSingularFixed64Field(value: self.home, fieldNumber: 2)
-    }
-    if !self.operation.isEmpty {
-      try visitor.visitSingularBytesField(value: self.operation, fieldNumber: 3)
-    }
-    if !self.name.isEmpty {
-      try visitor.visitSingularStringField(value: self.name, fieldNumber: 4)
-    }
-    if !self.key.isEmpty {
-      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 5)
-    }
-    if !self.aliases.isEmpty {
-      try visitor.visitRepeatedBytesField(value: self.aliases, fieldNumber: 6)
-    }
-    if !self.inputs.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.inputs, fieldNumber: 7)
-    }
-    if !self.entitlements.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 8)
-    }
-    if !self.resources.isEmpty {
-      try visitor.visitSingularBytesField(value: self.resources, fieldNumber: 9)
-    }
-    if self.ignoresCache != false {
-      try visitor.visitSingularBoolField(value: self.ignoresCache, fieldNumber: 10)
-    }
-    if self.hasSession_p != false {
-      try visitor.visitSingularBoolField(value: self.hasSession_p, fieldNumber: 11)
-    }
-    if !self.group.isEmpty {
-      try visitor.visitSingularStringField(value: self.group, fieldNumber: 12)
-    }
-    if self.debuggable != false {
-      try visitor.visitSingularBoolField(value: self.debuggable, fieldNumber: 41)
-    }
-    if !self.prefetch.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.prefetch, fieldNumber: 60)
-    }
-    if self.movable != false {
-      try visitor.visitSingularBoolField(value: self.movable, fieldNumber: 61)
-    }
-    if !self.shunned.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.shunned, fieldNumber: 62)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      if !_storage._build.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._build, fieldNumber: 1)
+      }
+      if _storage._home != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._home, fieldNumber: 2)
+      }
+      if !_storage._operation.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._operation, fieldNumber: 3)
+      }
+      if !_storage._name.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._name, fieldNumber: 4)
+      }
+      if !_storage._key.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._key, fieldNumber: 5)
+      }
+      if !_storage._aliases.isEmpty {
+        try visitor.visitRepeatedBytesField(value: _storage._aliases, fieldNumber: 6)
+      }
+      if !_storage._inputs.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._inputs, fieldNumber: 7)
+      }
+      if !_storage._entitlements.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._entitlements, fieldNumber: 8)
+      }
+      if !_storage._resources.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._resources, fieldNumber: 9)
+      }
+      if _storage._ignoresCache != false {
+        try visitor.visitSingularBoolField(value: _storage._ignoresCache, fieldNumber: 10)
+      }
+      if _storage._hasSession_p != false {
+        try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 11)
+      }
+      if !_storage._group.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._group, fieldNumber: 12)
+      }
+      if _storage._debuggable != false {
+        try visitor.visitSingularBoolField(value: _storage._debuggable, fieldNumber: 41)
+      }
+      if !_storage._prefetch.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 60)
+      }
+      if _storage._movable != false {
+        try visitor.visitSingularBoolField(value: _storage._movable, fieldNumber: 61)
+      }
+      if !_storage._shunned.isEmpty {
+        try visitor.visitPackedFixed64Field(value: _storage._shunned, fieldNumber: 62)
+      }
+      if _storage._priority != 0 {
+        try visitor.visitSingularSInt32Field(value: _storage._priority, fieldNumber: 70)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ExecuteRequest, rhs: Peerbuild_Peer_V1_ExecuteRequest) -> Bool {
-    if lhs.build != rhs.build {return false}
-    if lhs.home != rhs.home {return false}
-    if lhs.operation != rhs.operation {return false}
-    if lhs.name != rhs.name {return false}
-    if lhs.key != rhs.key {return false}
-    if lhs.aliases != rhs.aliases {return false}
-    if lhs.inputs != rhs.inputs {return false}
-    if lhs.entitlements != rhs.entitlements {return false}
-    if lhs.resources != rhs.resources {return false}
-    if lhs.ignoresCache != rhs.ignoresCache {return false}
-    if lhs.hasSession_p != rhs.hasSession_p {return false}
-    if lhs.group != rhs.group {return false}
-    if lhs.debuggable != rhs.debuggable {return false}
-    if lhs.prefetch != rhs.prefetch {return false}
-    if lhs.movable != rhs.movable {return false}
-    if lhs.shunned != rhs.shunned {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._build != rhs_storage._build {return false}
+        if _storage._home != rhs_storage._home {return false}
+        if _storage._operation != rhs_storage._operation {return false}
+        if _storage._name != rhs_storage._name {return false}
+        if _storage._key != rhs_storage._key {return false}
+        if _storage._aliases != rhs_storage._aliases {return false}
+        if _storage._inputs != rhs_storage._inputs {return false}
+        if _storage._entitlements != rhs_storage._entitlements {return false}
+        if _storage._resources != rhs_storage._resources {return false}
+        if _storage._ignoresCache != rhs_storage._ignoresCache {return false}
+        if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
+        if _storage._group != rhs_storage._group {return false}
+        if _storage._debuggable != rhs_storage._debuggable {return false}
+        if _storage._prefetch != rhs_storage._prefetch {return false}
+        if _storage._movable != rhs_storage._movable {return false}
+        if _storage._shunned != rhs_storage._shunned {return false}
+        if _storage._priority != rhs_storage._priority {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
