@@ -90,6 +90,8 @@ struct ClusterMountTests {
             let changed = try await Self.run("echo 2 >> b; echo x >> d/big; busybox rm s; \(list)", at: 1, cluster)
             #expect(try await Self.run(list, at: 0, cluster) == changed)
             let node = cluster.nodes[0]
+            // Until then the version before it has a share of its files.
+            try await TestCluster.wait("one version is left") { node.stores.snapshots.totals.layers == 2 }
             let (layer, usage) = (try await Self.version(at: node), try await Self.mounts(of: node))
             let pulled = await node.counters().layerBytesPulled
             #expect(pulled < 300_000 && usage.count == 1 && usage[0].size > 9_000_000)
