@@ -1,6 +1,7 @@
 import Home
 import LLB
 import Ports
+import Solver
 import Testing
 
 @testable import Executing
@@ -9,9 +10,11 @@ import Testing
 /// Steps that wait in the queue of one node while another one becomes free.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct QueueReliefNodeTests {
-    /// Takes the only slot of a node until the promise is kept.
+    /// Takes the only slot of a node until the promise is kept, so urgently that no spare slot is lent.
     private func occupy(_ node: Node, until freed: Promise<Void>) async throws {
-        try await node.executing.slots.withSlot(.peer) { try await freed.value }
+        try await node.executing.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in
+            try await freed.value
+        }
     }
 
     @Test(arguments: [true, false])

@@ -34,6 +34,8 @@ final class BuildAudit {
     /// The result of each key that a home gave to a step of the build, and the losses that it had heard of by then.
     private var given: [Visit: [CacheKey: (layer: Int, losses: Int)]] = [:]
     private var freeSince: [MonotonicInstant?]
+    /// Until then a queue may give free slots to steps whose home has died, as it has not noticed that.
+    private var misledUntil: [PeerID: MonotonicInstant] = [:]
     private let smallSteps: Set<Digest>
     /// The builds that have begun a step before each waiting step of a small build.
     private var passers: [ObjectIdentifier: (run: SimulatedRun, builds: [BuildID])] = [:]
@@ -115,6 +117,12 @@ final class BuildAudit {
         }
     }
 
+    func note(deathOf home: SimulatedNode) {
+        for node in world.nodes where node.slots.waiting.contains(where: { $0.first.home == home.id }) {
+            misledUntil[node.id] = world.now + BuildNetwork.noticeTimeMax
+        }
+    }
+
     func lookForIdleSlots() {
         guard world.settings.placement == .scored else { return }
         var idle: [SimulatedNode] = []
@@ -128,7 +136,7 @@ final class BuildAudit {
             if let since, isLong(max(since, node.disturbedUntil)) { idle.append(node) }
         }
         guard !idle.isEmpty else { return }
-        for node in world.nodes where isLong(node.disturbedUntil) && node.isUp {
+        for node in world.nodes where node.isUp && isLong(max(node.disturbedUntil, misledUntil[node.id] ?? .zero)) {
             for run in node.slots.waiting { check(run, beside: idle) }
         }
     }

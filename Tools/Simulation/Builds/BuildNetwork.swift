@@ -25,6 +25,9 @@ final class BuildNetwork {
         }
     }
 
+    /// The longest `noticeTime`.
+    static let noticeTimeMax = Duration.seconds(3)
+
     private unowned let world: BuildWorld
     private var streams: [Int: Stream] = [:]
     private var count = 0

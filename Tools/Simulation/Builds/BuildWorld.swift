@@ -108,6 +108,7 @@ final class BuildWorld {
         case .kill:
             node.isUp = false
             node.disturb(for: nil)
+            audit.note(deathOf: node)
             node.executor.vanish()
             for build in node.home.builds { after(.seconds(1)) { self.submit(build) } }
             node.home.builds = []
