@@ -15,7 +15,7 @@ package final class WaitingSteps: Sendable {
     private struct State {
         var arriving = 0
         var count = 0
-        /// The oldest first. Whoever takes an entry out decides whether its step begins here or is given back.
+        /// The oldest first; whoever takes an entry out decides whether its step begins here or is given back.
         var movable: [(step: QueueRelief.Step, taker: Promise<PeerID>)] = []
 
         mutating func take(_ number: Int) -> Promise<PeerID>? {

@@ -18,7 +18,9 @@ package struct StepMoves: Sendable {
         shunned = request.assignment.excluded + avoided
     }
 
-    /// The step goes to `node`. Returns the nodes that it must not be given back for; nil when it has to stay there.
+    /// The step goes to `node`.
+    ///
+    /// Returns the nodes that it must not be given back for; nil when it has to stay there.
     package mutating func placed(on node: PeerID) -> [PeerID]? {
         // This home does not see the node that was named, or will not have it.
         if count > 0, let named = request.assignment.node, named != node { shunned.append(named) }
