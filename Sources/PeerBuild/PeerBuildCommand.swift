@@ -16,7 +16,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
             ReplayCommand.self, StatusCommand.self,
             ExplainCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self, UncordonCommand.self,
-            LeaveCommand.self,
+            CordonCommand.self, LeaveCommand.self,
             KeysCommand.self, StoreCommand.self, VersionCommand.self,
         ])
 

@@ -17,6 +17,16 @@ internal import Worker
         }
     }
 
+    @Test func `copies and the time of a drain are read, and refused beyond their ranges`() throws {
+        func read(_ text: String) throws -> NodeConfiguration {
+            try ConfigurationFile.settings(in: "[cluster]\n" + text, path: "f").configuration(hostName: "h")
+        }
+        let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
+        #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60 && good.drainSeconds == 7_200)
+        #expect(
+            Self.faults { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)
+    }
+
     @Test func `a whole file is read`() throws {
         let text = """
             root = "/data"
@@ -57,6 +67,7 @@ internal import Worker
             [cluster]
               name = "farm"
               node-name = "n1"
+              local-cache-mounts = ["apt", "/go/*"]
               bind = "0.0.0.0:7000"
               join = ["a:7946", "b:7946"]
               key-file = "/key"
@@ -73,7 +84,7 @@ internal import Worker
         #expect(configuration.labels == ["disk": "ssd"])
         #expect(configuration.platforms.map(\.description) == ["linux/arm64"])
         #expect(configuration.disk.maximum == .bytes(20_000_000_000) && configuration.disk.collects)
-        #expect(configuration.forbidsNewPrivileges)
+        #expect(configuration.forbidsNewPrivileges && configuration.localCacheMounts == ["apt", "/go/*"])
         #expect(configuration.provenanceDirectory == "/fields")
         let network = (configuration.networkMode, configuration.networkRange.map { "\($0)" })
         #expect("\(network.0)" == "bridge" && network.1 == "10.1.0.0/16")

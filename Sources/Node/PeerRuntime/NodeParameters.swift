@@ -27,6 +27,8 @@ package struct NodeParameters: Sendable {
     /// Whether another node gets a copy of the directories that this node's clients send, for the case that this one dies.
     package var copiesContexts = true
     package var keys: ClusterKeyRing
+    /// Longest time that a drain takes, unless it names its own; with zero a node that is told to stop does so at once.
+    package var drainLimit = Duration.seconds(60)
     /// How long a retired key still opens, for members that were away.
     package var keyGraceSeconds: UInt64
     package var clusterName: String
@@ -67,6 +69,8 @@ package struct NodeParameters: Sendable {
     /// Which network steps have, and where its addresses are; nil looks for a free range.
     package var networkMode: StepNetworkMode
     package var networkRange: AddressBlock?
+    /// Which cache mounts belong to the cluster.
+    var mounts = MountSettings()
     /// Devices that steps may ask for.
     package var devices: DeviceSettings
     /// Where clients are served over TCP: steps are kept from there.
@@ -84,6 +88,9 @@ package struct NodeParameters: Sendable {
 
     /// Whether only nodes with a key can join; without, any program on this machine can.
     package var hasClusterKey: Bool { keys.isSecret }
+
+    /// Keeps cache mounts with these ids on this node; `*` at the end of one stands for any rest.
+    package mutating func keepLocal(cacheMounts ids: [String]) { mounts.local = ids }
 
     package init(name: String, root: String, bind: PeerAddress, keys: ClusterKeyRing) {
         self.name = name
@@ -125,12 +132,12 @@ package enum NodeError: Error, CustomStringConvertible {
     case publicBind(PeerAddress)
     case nothingToAdvertise(PeerAddress)
     case unknownMember(String)
-    case notHere(String)
 
     package var description: String {
         switch self {
         case .rootInUse(let root):
-            "another node uses the root directory \(root); stop it, or give this one its own --root"
+            "another node\(RootHistory(root: root).lastName.map { ", \($0)," } ?? "") uses the root directory \(root); "
+                + "stop it, or give this one its own --root"
         case .root(let root, let why): "the root directory \(root) cannot be used: \(why)"
         case .publicBind(let address):
             "without --cluster-key-file a node binds to loopback only, and \(address) is not; "
@@ -139,7 +146,6 @@ package enum NodeError: Error, CustomStringConvertible {
             "\(address) stands for all addresses, and this machine has none that peers could reach; "
                 + "give one with --advertise, or bind to one with --bind"
         case .unknownMember(let name): "no member is called \"\(name)\"; `peerbuild status` lists them"
-        case .notHere(let name): "only node \"\(name)\" itself can do this: address it with --addr"
         }
     }
 }

@@ -12,6 +12,10 @@ package enum PeerService: String, Sendable, CaseIterable {
     case lease
     /// Asks a peer to compare the results that both made while they were apart.
     case reunion
+    /// Asks a peer to keep copies of results.
+    case copies
+    /// Takes a peer out of service, or back.
+    case drain
     /// Blobs of registries, which one node pulls for all.
     case image
     /// Pages of a cache-map digest.
@@ -24,6 +28,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case history
     /// Has a holder write layers to a cache outside the cluster.
     case cachePush
+    /// Versions of cache mounts.
+    case mounts
     /// Copies of clients' directories.
     case directories
     /// What a node keeps between builds: to tell or to remove it.
@@ -32,7 +38,9 @@ package enum PeerService: String, Sendable, CaseIterable {
     /// Whose turn it is when streams share a link.
     var priority: StreamPriority {
         switch self {
+        case .mounts: .control
         case .layer, .blob, .image: .pull
+        case .copies, .drain: .control
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage:
             .control

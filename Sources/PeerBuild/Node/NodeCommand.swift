@@ -22,6 +22,10 @@ struct NodeCommand: AsyncParsableCommand {
     @Flag(help: "Finds nodes on this link by multicast DNS, and is found; all still need the cluster's key.")
     var mdns = false
     @Option(help: "Time for which a retired cluster key still works (default 24h).") var keyGrace: String?
+    @Option(help: "Time that a stopping node has to finish its work and hand over its results (default 60s).")
+    var drainTimeout: String?
+    @Option(help: "Nodes that keep each result worth keeping, 1 to 8 (default 1).") var minCopies: String?
+    @Option(help: "Run time from which a step's result is worth keeping (default 10s).") var minCopiesCost: String?
     @Option(help: "File with the cluster's key, mode 0600; see keygen.") var clusterKeyFile: String?
     @Option(help: "Name of the cluster; nodes of other names are ignored (default: default).") var clusterName: String?
     @Option(help: "Largest packet of gossip in bytes, 512 to 8900 (default 1200).") var packetLimit: String?
@@ -43,6 +47,8 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "OCI runtime; crun or runc in PATH by default.") var runtime: String?
     @Flag(help: "Keeps set-uid programs in steps, such as sudo, from gaining privileges.")
     var noNewPrivileges = false
+    @Option(help: "Id of a cache mount that stays on this node, or * for all; may be repeated.")
+    var localCacheMount: [String] = []
     @Option(help: "Network of steps: auto, bridge, host or none.") var networkMode: String?
     @Option(help: "IPv4 range of steps, such as 10.112.0.0/20; a free one by default.") var networkRange: String?
     @Option(help: "Disk space for all that is kept, such as 20GB or 60%.") var cacheMax: String?
@@ -70,6 +76,7 @@ struct NodeCommand: AsyncParsableCommand {
         var settings = NodeSettings()
         let single: [(NodeSettings.Key, String?)] = [
             (.name, name), (.root, root), (.bind, bind), (.keyGrace, keyGrace), (.clusterKeyFile, clusterKeyFile),
+            (.drainLimit, drainTimeout), (.copiesMin, minCopies), (.copiedCostMin, minCopiesCost),
             (.clusterName, clusterName), (.slots, slots), (.logLevel, logLevel), (.logFormat, logFormat),
             (.authority, authority), (.certificate, certificate), (.key, key), (.runtime, runtime),
             (.cacheMax, cacheMax), (.cacheReserved, cacheReserved), (.cacheFreeMin, cacheMinFree),
@@ -80,7 +87,7 @@ struct NodeCommand: AsyncParsableCommand {
         for (key, text) in single { settings.set(key, text.map { [$0] } ?? [], origin: "--\(key.rawValue)") }
         let lists: [(NodeSettings.Key, [String])] = [
             (.addr, addr), (.advertise, advertise), (.join, join), (.label, label), (.platform, platform),
-            (.entitlement, allowInsecureEntitlement),
+            (.entitlement, allowInsecureEntitlement), (.localCacheMount, localCacheMount),
         ]
         for (key, texts) in lists { settings.set(key, texts, origin: "--\(key.rawValue)") }
         return settings

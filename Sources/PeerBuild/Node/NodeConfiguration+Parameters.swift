@@ -21,6 +21,7 @@ extension NodeConfiguration {
             return address
         }
         if let keyGraceSeconds { parameters.keyGraceSeconds = UInt64(keyGraceSeconds) }
+        if let drainSeconds { parameters.drainLimit = .seconds(drainSeconds) }
         parameters.join = join
         parameters.usesMulticastDNS = usesMulticastDNS
         parameters.copiesContexts = copiesContexts
@@ -40,6 +41,7 @@ extension NodeConfiguration {
         parameters.runtimePath = runtime
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges
+        parameters.keepLocal(cacheMounts: localCacheMounts)
         parameters.networkMode = networkMode
         parameters.networkRange = networkRange
         parameters.devices = devices

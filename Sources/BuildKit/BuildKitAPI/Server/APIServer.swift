@@ -32,7 +32,8 @@ package final class APIServer: Sendable {
     /// attach to the builds of this server only.
     package init(
         addresses: [APIAddress], tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
-        history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil, logger: Logger
+        history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
+        door: ClientDoor = ClientDoor(), logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []
@@ -56,14 +57,16 @@ package final class APIServer: Sendable {
                 shutdown: shutdown, logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
-            HealthService(),
+            HealthService(door: door),
             ClusterService(cluster: cluster),
             BuildsService(history: history, running: running ?? builds, shutdown: shutdown),
         ]
         running?.include(builds)
         self.builds = builds
         self.shutdown = shutdown
-        self.servers = transports.map { GRPCServer(transport: $0, services: services) }
+        self.servers = transports.map {
+            GRPCServer(transport: $0, services: services, interceptors: [DoorInterceptor(door: door)])
+        }
         self.sockets = sockets
         self.addresses = sockets.map(\.address)
     }
