@@ -8,11 +8,9 @@ extension PeerService {
     /// for the other one.
     var waitingMessage: [UInt8]? {
         switch self {
-        case .mounts: nil
         case .layer, .blob: TransferMessage.waiting.encoded()
-        case .copies, .drain: nil
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
-            .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage:
+            .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
             nil
         }
     }

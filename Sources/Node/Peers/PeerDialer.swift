@@ -38,11 +38,9 @@ package enum PeerService: String, Sendable, CaseIterable {
     /// Whose turn it is when streams share a link.
     var priority: StreamPriority {
         switch self {
-        case .mounts: .control
         case .layer, .blob, .image: .pull
-        case .copies, .drain: .control
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
-            .reunion, .attestedExport, .history, .cachePush, .directories, .usage:
+            .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
             .control
         }
     }
