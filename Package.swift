@@ -265,7 +265,7 @@ let package = Package(
                 "BuildKitAPI", "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports",
                 "SourcePolicies", grpcCore, logging, protobuf,
             ]),
-        tests("BuildClientTests", ["BuildClient"]),
+        tests("BuildClientTests", ["BuildClient", "ClientProtocol", grpcCore]),
         tests(
             "PeerBuildTests",
             [

@@ -46,14 +46,19 @@ package struct NodeConnection: Sendable {
 
     /// Connects to the first address that accepts, runs `body` and disconnects.
     ///
-    /// Throws `UnreachableError` when nobody listens at any of them.
+    /// Throws `UnreachableError` when nobody listens at any of them, and when `body` makes a call after the connection has ended.
     package static func with<Result: Sendable>(
         anyOf addresses: [NodeAddress], tls: TLS? = nil, _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
         let context = try tls.map { tls throws(CallFailure) in try tls.context() }
         let (address, socket) = try await connect(anyOf: addresses)
-        return try await withGRPCClient(transport: transport(over: socket, to: address, tls, context)) { client in
-            try await body(NodeConnection(address: address, client: client))
+        do {
+            return try await withGRPCClient(transport: transport(over: socket, to: address, tls, context)) { client in
+                try await body(NodeConnection(address: address, client: client))
+            }
+        } catch let error as RuntimeError where error.code == .clientIsStopped {
+            // grpc-swift 2.4 fails calls under way with `unavailable`, and later ones with this error of another type.
+            throw UnreachableError(failures: [.init(address: address, reason: "the connection has ended")])
         }
     }
 
