@@ -72,6 +72,7 @@ let package = Package(
         library("CSQLite", "sqlite3", apt: "libsqlite3-dev"),
         library("CZstd", "libzstd", apt: "libzstd-dev"),
         library("CZlib", "zlib", apt: "zlib1g-dev"),
+        library("CDeflate", "libdeflate", apt: "libdeflate-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
 
@@ -113,8 +114,8 @@ let package = Package(
         target(
             "Images", in: "Sources/Layers",
             [
-                "Archive", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP", "OCI", "Ports",
-                "Registry", "Signatures", "Snapshots", "Tasks", "Transfer",
+                "Archive", "CDeflate", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP",
+                "OCI", "Ports", "Registry", "Signatures", "Snapshots", "Tasks", "Transfer",
             ]),
         target("ImageComparison", in: "Sources/Layers", ["Archive", "OCI", "Registry", "Transfer"]),
         target("CacheExchange", in: "Sources/Layers", ["HTTP", "Images", "OCI", "Ports", "Registry"]),

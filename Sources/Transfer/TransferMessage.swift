@@ -9,6 +9,8 @@
 ///         puller → holder   askOutline  a number, and ranges of chunk ordinals: what are they made of?
 ///         holder → puller   outline   the number, and the pieces of all these chunks
 ///         puller → holder   wantPieces  a number, the same ranges, and ranges of pieces: one pack of these, please
+///         puller → holder   wantPatch  as want, with bytes of an older layer as zstd's prefix of the pack
+///         holder → puller   noBase    the number, instead of that pack: the older layer is not here
 ///                           failure   why the holder cannot serve
 /// blob    holder → puller   head, part, failure
 /// both    holder → puller   waiting   others are served first; again and again before the first answer, never after it
@@ -23,6 +25,8 @@ package enum TransferMessage: Sendable, Hashable {
     case askOutline(request: Int, [Range<Int>])
     case outline(request: Int, [ChunkOutline.Piece])
     case wantPieces(request: Int, [Range<Int>], pieces: [Range<Int>])
+    case wantPatch(request: Int, [Range<Int>], PatchBase)
+    case noBase(request: Int)
     case failure(String)
     case waiting
 
@@ -68,7 +72,7 @@ package enum TransferMessage: Sendable, Hashable {
     private enum Tag: UInt8 {
         case head = 1, part
         case failure = 6
-        case askManifest, manifest, want, pack, askOutline, outline, wantPieces, waiting
+        case askManifest, manifest, want, pack, askOutline, outline, wantPieces, waiting, wantPatch, noBase
     }
 
     package func encoded() -> [UInt8] {
@@ -104,6 +108,14 @@ package enum TransferMessage: Sendable, Hashable {
             writer.append(number: UInt64(request))
             Self.encode(ranges, into: &writer)
             Self.encode(pieces, into: &writer)
+        case .wantPatch(let request, let ranges, let base):
+            writer.append(Tag.wantPatch.rawValue)
+            writer.append(number: UInt64(request))
+            Self.encode(ranges, into: &writer)
+            base.encode(into: &writer)
+        case .noBase(let request):
+            writer.append(Tag.noBase.rawValue)
+            writer.append(number: UInt64(request))
         case .pack(let pack):
             writer.append(Tag.pack.rawValue)
             writer.append(number: UInt64(pack.request))
@@ -137,6 +149,10 @@ package enum TransferMessage: Sendable, Hashable {
             case .wantPieces:
                 self = .wantPieces(
                     request: try Self.request(&reader), try Self.ranges(&reader), pieces: try Self.ranges(&reader))
+            case .wantPatch:
+                self = .wantPatch(
+                    request: try Self.request(&reader), try Self.ranges(&reader), try PatchBase(from: &reader))
+            case .noBase: self = .noBase(request: try Self.request(&reader))
             case .pack: self = try .pack(Self.pack(&reader))
             case .failure:
                 let text = try reader.take(min(reader.remaining, Self.failureBytesMax))

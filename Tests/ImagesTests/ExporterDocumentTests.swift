@@ -219,6 +219,40 @@ import Testing
         #expect([UInt8](unpacked) == input)
     }
 
+    /// zlib's decoder with a gzip frame, as Python's `zlib.decompress`, reads one member only, and checks sum and length.
+    @Test(arguments: [0, 1, 6, 9], [0, 1 << 20, 9 << 20 + 1])
+    func `sections that are compressed at once make one gzip member, however the input is cut`(
+        level: Int, count: Int
+    ) throws {
+        // Real code and text, so that sections end at any bit.
+        let program = try FileHandle(forReadingFrom: URL(fileURLWithPath: "/proc/self/exe"))
+        defer { try? program.close() }
+        let input = [UInt8](try program.read(upToCount: level == 9 ? min(count, 2 << 20) : count) ?? Data())
+        func pack(pieces: Int) throws -> [UInt8] {
+            var out: [UInt8] = []
+            var compressor = try StreamCompressor(LayerCompression(.gzip, level: level))
+            for start in stride(from: 0, to: input.count, by: pieces) {
+                try input[start..<min(start + pieces, input.count)].withUnsafeBytes { piece in
+                    try compressor.write(piece) { out += $0 }
+                }
+            }
+            try compressor.finish { out += $0 }
+            return out
+        }
+        let packed = try pack(pieces: 70_001)
+        #expect(Digest.of(try pack(pieces: 3 << 20)) == Digest.of(packed))
+        let file = FileManager.default.temporaryDirectory.path + "/peerbuild-pack-" + UUID().uuidString
+        defer { try? FileManager.default.removeItem(atPath: file) }
+        try Data(packed).write(to: URL(fileURLWithPath: file))
+        let check =
+            "import sys, zlib, hashlib; plain = zlib.decompress(open(sys.argv[1], 'rb').read(), 31); "
+            + "sys.exit(hashlib.sha256(plain).hexdigest() != sys.argv[2])"
+        let process = try Process.run(
+            URL(fileURLWithPath: "/usr/bin/env"), arguments: ["python3", "-c", check, file, Digest.of(input).hex])
+        process.waitUntilExit()
+        #expect(process.terminationStatus == 0)
+    }
+
     @Test(arguments: [("compression", "estargz"), ("compression-level", "99"), ("compression-level", "x")])
     func `a compression that does not exist is refused with what to write`(name: String, value: String) {
         #expect(throws: ExportError.self) { try LayerCompression(attributes: [name: value]) }

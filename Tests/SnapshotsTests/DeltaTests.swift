@@ -16,7 +16,7 @@ internal import Transfer
     }
 
     /// 16 MB, and the same with 4 KiB changed in every 400 KB, a file moved by some bytes, and a new one.
-    private func versions() async throws -> Versions {
+    private func versions(holderHasOld: Bool = false) async throws -> Versions {
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try holder.layer(
             """
@@ -35,11 +35,13 @@ internal import Transfer
             i=0; while [ $i -lt 20 ]; do echo x | dd of=small$i bs=1 seek=9000 conv=notrunc status=none; i=$((i + 1)); done
             """)
         view.release()
+        if !holderHasOld { try holder.snapshots.remove(old.layers[0].id) }
         return Versions(holder: holder, puller: puller, old: old, new: new)
     }
 
-    @Test func `small changes all over a layer cost little more than themselves`() async throws {
-        let versions = try await versions()
+    @Test(arguments: [false, true])
+    func `small changes all over a layer cost little more than themselves`(holderHasOld: Bool) async throws {
+        let versions = try await versions(holderHasOld: holderHasOld)
         let layer = versions.new.layers[0].id
         let tally = PullTally()
         try await versions.puller.puller.pull(
@@ -51,8 +53,9 @@ internal import Transfer
         #expect(tally.values.liars.isEmpty && tally.values.failed.isEmpty)
     }
 
-    @Test func `a part of a layer comes by what is new of it`() async throws {
-        let versions = try await versions()
+    @Test(arguments: [false, true])
+    func `a part of a layer comes by what is new of it`(holderHasOld: Bool) async throws {
+        let versions = try await versions(holderHasOld: holderHasOld)
         let whole = try versions.holder.snapshots.manifest(of: versions.new.layers[0].id)
         let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
         let part = try LayerPart(of: whole, footprint)
@@ -63,8 +66,9 @@ internal import Transfer
         #expect(tally.values.content < 30 * 10_000, "\(tally.values)")
     }
 
-    @Test func `old files that are damaged cost their chunks, nothing else`() async throws {
-        let versions = try await versions()
+    @Test(arguments: [false, true])
+    func `old files that are damaged cost their chunks, nothing else`(holderHasOld: Bool) async throws {
+        let versions = try await versions(holderHasOld: holderHasOld)
         let layer = versions.new.layers[0].id
         // The lengths stay: pieces of what is read now are asked for, or do not fit.
         shell(
@@ -77,6 +81,35 @@ internal import Transfer
             layer, from: [memoryHolder(1, layer, versions.holder.snapshots)], observer: tally.observer)
         expectSame(try versions.puller.dump(versions.new), try versions.holder.dump(versions.new))
         #expect(tally.values.liars.isEmpty)
+    }
+
+    /// A release changes a byte in every 64 of a library, so that no piece stays equal, and the library's name.
+    @Test(arguments: ["", "a damaged patch", "a holder that knows no patches"])
+    func `a new release of a program costs a fraction of it, also under a new name`(fault: String) async throws {
+        let (holder, puller) = (try TestStore(), try TestStore())
+        let old = try holder.layer(
+            """
+            mkdir v1.9; head -c 30000 /dev/urandom > LICENSE
+            head -c 4500000 /dev/urandom | base64 -w0 > v1.9/libx-57aca189.so.6
+            """)
+        _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
+        let from = holder.snapshots.contentPath(of: old.layers[0].id)
+        let new = try holder.layer(
+            "cp \(from)/LICENSE .; mkdir v1.10; tr A B < \(from)/v1.9/libx-57aca189.so.6 > v1.10/libx-0fe1b2d4.so.7")
+        let packs = Counter()
+        let layer = new.layers[0].id
+        let tally = PullTally()
+        let source = memoryHolder(1, layer, holder.snapshots) { message in
+            // The first pack is the manifest.
+            guard case .pack = try? TransferMessage(decoding: message), !fault.isEmpty,
+                packs.value.add(1, ordering: .relaxed).newValue == 2
+            else { return message }
+            return fault == "a damaged patch" ? message.dropLast() + [message[message.count - 1] ^ 1] : nil
+        }
+        try await puller.puller.pull(layer, from: [source], observer: tally.observer)
+        expectSame(try puller.dump(new), try holder.dump(new))
+        #expect(tally.values.liars.isEmpty)
+        if fault.isEmpty { #expect(tally.values.wire < 1_500_000, "\(tally.values)") }
     }
 
     @Test(arguments: ["outline", "pieces", "nothing"])

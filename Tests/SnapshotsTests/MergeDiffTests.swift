@@ -59,4 +59,23 @@ internal import Transfer
         let difference = try store.trees.diff(lower: abc, upper: store.layer(over: nested, "rm D"))
         #expect(try names(store, store.trees.merge([lower, difference])) == ["B", "E"])
     }
+
+    @Test func `a merge of more layers than overlayfs takes is the same tree, also over another one`() throws {
+        let store = try TestStore()
+        let below = try store.layer("mkdir d x; echo old > d/old; echo old > x/old; echo gone > gone")
+        let gone = try store.trees.diff(lower: below, upper: store.layer(over: below, "rm gone"))
+        var chains = try (0..<510).map { try store.layer("mkdir d; echo \($0) > d/\($0); ln d/\($0) last") }
+        chains.insert(contentsOf: [try store.layer("echo file > x"), try store.layer("mkdir x; touch x/new")], at: 9)
+        chains.insert(gone, at: 200)
+        let merged = try store.trees.merge(chains)
+        #expect(merged.layers.count == 4)
+        let over = try store.trees.merge([below, merged])
+        let expected = try store.merged(LayerChain(below.layers + chains.flatMap(\.layers)))
+        #expect(try store.merged(over).map(\.path) == expected.map(\.path))
+        let view = try store.snapshots.view(of: over)
+        defer { view.release() }
+        let seen = output(
+            "cd \(view.path); echo * x/* $(ls d | wc -l) $(cat last d/7) $(test last -ef d/509 && echo linked)")
+        #expect(seen.hasPrefix("d last x x/new 511 509 7 linked"), "\(seen)")
+    }
 }

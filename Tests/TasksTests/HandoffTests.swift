@@ -69,4 +69,14 @@ internal import Testing
         }
         #expect(try await handoff.next() == 1)
     }
+
+    @Test func `a receiver that waits for the end goes on with it, and loses no element`() async throws {
+        let handoff = Handoff<Int>(capacity: 1)
+        try await handoff.send(1)
+        #expect(try await withTimeLimit(.milliseconds(1)) { try await handoff.waitForEnd() } == nil)
+        async let ended: Void = handoff.waitForEnd()
+        handoff.finish()
+        try await ended
+        #expect(try await handoff.takeAll() == [1])
+    }
 }

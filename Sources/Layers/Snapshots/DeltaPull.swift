@@ -3,81 +3,29 @@ internal import OCI
 internal import Tasks
 internal import Transfer
 
-/// Fetches what is new of chunks that changed in some places only, from one holder, before the rest is pulled.
+/// Fetches what is new of chunks that changed in some places only, from a holder without their old versions.
 ///
 /// The holder tells of what pieces such a chunk is made; those that old versions of the file have are taken from there.
-/// A chunk that does not come out right is left to the pull.
-struct DeltaPull: Sendable {
-    /// With fewer bytes of chunks the question takes longer than it saves.
-    private static let bytesMin = 256 << 10
+struct DeltaPull: ChangePull {
     /// After so many batches it is asked whether it pays.
     private static let trialBatches = 4
     /// It does when this share of the bytes, in percent, did not have to come.
     private static let savedPercentMin = 25
 
-    /// Old chunks that are read for one question, at most.
-    private static let sourceBytesMax = 4 * TransferMessage.packBytesMax
-
-    /// Chunks of one question.
-    private struct Batch: Sendable {
-        /// Ordinals of the layer that is being pulled, rising.
-        var ordinals: [Int] = []
-        var sources: [OldVersions.Source] = []
-        var bytes = 0
-        var sourceBytes = 0
-    }
-
     private let target: PulledLayer
     private let old: OldVersions
     private let part: LayerPart?
-    private let batches: [Batch]
+    private let batches: [ChangedChunks]
 
     /// Nil when there is not enough to gain.
     init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
         self.target = target
         self.old = old
         self.part = part
-        guard !old.layers.isEmpty else { return nil }
-        var batches: [Batch] = [Batch()]
-        let table = target.table
-        var start = 0
-        while start < missing.count {
-            // The chunks of one file, as many as a batch takes.
-            let entry = table.chunks[missing[start]].place.entry
-            var end = start
-            var bytes = 0
-            while end < missing.count, table.chunks[missing[end]].place.entry == entry,
-                bytes + table.chunks[missing[end]].length <= TransferMessage.packBytesMax
-            {
-                bytes += table.chunks[missing[end]].length
-                end += 1
-            }
-            let ordinals = missing[start..<end].filter { table.chunks[$0].length >= ChunkOutline.chunkBytesMin }
-            start = end
-            let sources = old.sources(
-                of: ordinals.map { table.chunks[$0] }[...], at: target.manifest.entries[entry].path)
-            guard !sources.isEmpty else { continue }
-            let wanted = ordinals.reduce(0) { $0 + table.chunks[$1].length }
-            let read = sources.reduce(0) { $0 + $1.length }
-            // A file of which so much has changed is another file.
-            guard read <= Self.sourceBytesMax else { continue }
-            let last = batches[batches.count - 1]
-            if last.bytes + wanted > TransferMessage.packBytesMax || last.sourceBytes + read > Self.sourceBytesMax {
-                batches.append(Batch())
-            }
-            batches[batches.count - 1].sourceBytes += read
-            batches[batches.count - 1].ordinals += ordinals
-            batches[batches.count - 1].sources += sources
-            batches[batches.count - 1].bytes += wanted
-        }
-        guard batches.reduce(0, { $0 + $1.bytes }) >= Self.bytesMin else { return nil }
-        self.batches = batches
+        batches = ChangedChunks.batches(missing, of: target, old, lengthMin: ChunkOutline.chunkBytesMin)
+        guard !batches.isEmpty else { return nil }
     }
 
-    /// Asks on a stream of the holder; returns the ordinals that are stored now.
-    ///
-    /// `stored` has them also when the exchange breaks off, as it does without `waits` where the holder serves others
-    /// first.
     func run(
         on stream: any PeerStream, of holder: UInt64, waits: Bool, in store: SnapshotStore, _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
@@ -95,7 +43,7 @@ struct DeltaPull: Sendable {
                 let merge = try await BlockingThread.runPooled { try self.merge(batches[number], pieces, in: store) }
                 if merge.wantedBytes > 0 {
                     let want = TransferMessage.wantPieces(
-                        request: number, ranges(of: batches[number]), pieces: merge.wanted)
+                        request: number, batches[number].ranges(part), pieces: merge.wanted)
                     try await stream.send(want.encoded())
                 }
                 if let next { outline = try await self.outline(next, &inbox, heard) }
@@ -117,28 +65,7 @@ struct DeltaPull: Sendable {
     }
 
     private func ask(_ number: Int, on stream: any PeerStream) async throws {
-        try await stream.send(TransferMessage.askOutline(request: number, ranges(of: batches[number])).encoded())
-    }
-
-    /// The holder's ordinals of a batch's chunks.
-    private func ranges(of batch: Batch) -> [Range<Int>] {
-        var ranges: [Range<Int>] = []
-        for ordinal in holderOrdinals(of: batch) {
-            if let last = ranges.last, last.upperBound == ordinal {
-                ranges[ranges.count - 1] = last.lowerBound..<ordinal + 1
-            } else {
-                ranges.append(ordinal..<ordinal + 1)
-            }
-        }
-        return ranges
-    }
-
-    private func holderOrdinals(of batch: Batch) -> [Int] { part?.ordinalsOfWhole(batch.ordinals) ?? batch.ordinals }
-
-    /// A batch's chunks in the order in which the holder has them.
-    private func ownOrdinals(of batch: Batch) -> [Int] {
-        guard let part else { return batch.ordinals }
-        return Array(part.ownRanges(ranges(of: batch)).joined())
+        try await stream.send(TransferMessage.askOutline(request: number, batches[number].ranges(part)).encoded())
     }
 
     private func outline(
@@ -167,16 +94,16 @@ struct DeltaPull: Sendable {
     }
 
     private func merge(
-        _ batch: Batch, _ pieces: [ChunkOutline.Piece], in store: SnapshotStore
+        _ batch: ChangedChunks, _ pieces: [ChunkOutline.Piece], in store: SnapshotStore
     ) throws(TransferError) -> ChunkMerge {
-        let lengths = ownOrdinals(of: batch).map { target.table.chunks[$0].length }
-        return try ChunkMerge(pieces, chunkLengths: lengths, known: old.pieces(of: batch.sources, in: store))
+        let lengths = batch.ownOrdinals(part).map { target.table.chunks[$0].length }
+        return try ChunkMerge(pieces, chunkLengths: lengths, known: old.pieces(of: batch.base, in: store))
     }
 
-    private func store(_ batch: Batch, _ merge: ChunkMerge, _ new: ReceivedPack?) throws -> [Int] {
+    private func store(_ batch: ChangedChunks, _ merge: ChunkMerge, _ new: ReceivedPack?) throws -> [Int] {
         let bytes = ReceivedPack.inOnePiece(try new?.plainParts() ?? [])
         var stored: [Int] = []
-        for (ordinal, chunk) in zip(ownOrdinals(of: batch), merge.chunks(with: bytes)) {
+        for (ordinal, chunk) in zip(batch.ownOrdinals(part), merge.chunks(with: bytes)) {
             let isRight = try chunk.withUnsafeBytes { bytes in
                 Result { () throws(SnapshotError) in try target.store(ordinal, bytes) }
             }.get()

@@ -15,14 +15,60 @@ package struct DerivedTrees: Sendable {
     ///
     /// That is what stacking the layers means. A layer may be there twice: whoever builds on the merge sees by it that the
     /// lower chains are part of it, and so what was made and removed since (`diff`). Where that would be too many, the upper
-    /// one of equal layers stays, which decides what the tree is.
+    /// one of equal layers stays, which decides what the tree is. If they are still too many, neighbours become one layer.
+    ///
+    /// - Throws: `SnapshotError.tooManyLayers` when too many layers delete files or belong to images.
     package func merge(_ chains: [LayerChain]) throws -> LayerChain {
         let layers = chains.flatMap(\.layers)
         guard layers.count >= SnapshotStore.layersMax else { return LayerChain(layers) }
         var seen: Set<Digest> = []
         let upper = Array(layers.reversed().filter { seen.insert($0.id).inserted }.reversed())
-        guard upper.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(upper.count) }
-        return LayerChain(upper)
+        guard upper.count >= SnapshotStore.layersMax else { return LayerChain(upper) }
+        let flat = try flattened(upper)
+        guard flat.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(flat.count) }
+        return LayerChain(flat)
+    }
+
+    /// Layers that do the same over any tree, with neighbours that only add files joined by hard links.
+    ///
+    /// Layers of images stay as they are, because they keep their registry's bytes.
+    private func flattened(_ layers: [LayerDescriptor]) throws -> [LayerDescriptor] {
+        try store.pin(layers.map(\.id))
+        defer { store.unpin(layers.map(\.id)) }
+        var flat: [LayerDescriptor] = []
+        var run: [LayerDescriptor] = []
+        var files: Set<[UInt8]> = []
+        func close() throws {
+            flat += run.count > 1 ? [try joined(run)] : run
+            (run, files) = ([], [])
+        }
+        for layer in layers {
+            let manifest = try store.manifest(of: layer.id)
+            let isJoinable = layer.blob == nil && manifest.deletions.isEmpty
+            // A directory over a file hides what is below both, which one layer without deletions cannot do.
+            if !isJoinable || manifest.entries.contains(where: { $0.isDirectory && files.contains($0.path) }) {
+                try close()
+            }
+            run.append(layer)
+            if isJoinable {
+                files.formUnion(manifest.entries.filter { !$0.isDirectory }.map(\.path))
+            } else {
+                try close()
+            }
+        }
+        try close()
+        return flat
+    }
+
+    private func joined(_ layers: [LayerDescriptor]) throws -> LayerDescriptor {
+        let difference = TreeDifference(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
+        // The root counts also where it looks like that of an empty tree.
+        let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
+        let manifest = try layerManifest((root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty })
+        try build(manifest) { difference.origins[$0.path] }
+        var layer = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        layer.created = layers.last?.created
+        return layer
     }
 
     /// The changes that lead from `lower` to `upper` (BuildKit's diff op), deletions as whiteouts.

@@ -115,6 +115,10 @@ package final class LayerPuller: Sendable {
                 candidates.insert(idle.holder, at: 0)
                 first = nil
             }
+            if let patches = PatchPull(missing, of: target, old, part: part) {
+                let stored = try await fetchChanges(patches, old, &first, &candidates, observer)
+                missing.removeAll { stored.contains($0) }
+            }
             if let delta = DeltaPull(missing, of: target, old, part: part) {
                 let stored = try await fetchChanges(delta, old, &first, &candidates, observer)
                 missing.removeAll { stored.contains($0) }
@@ -143,9 +147,9 @@ package final class LayerPuller: Sendable {
 
     /// Fetches what is new of changed chunks from the first holder; returns the ordinals that are stored now.
     ///
-    /// When it does not work, also with a holder that knows nothing of outlines, the pull does without.
+    /// When it does not work, also with a holder that knows nothing of patches or outlines, the pull does without.
     private func fetchChanges(
-        _ delta: DeltaPull, _ old: OldVersions, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
+        _ delta: any ChangePull, _ old: OldVersions, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
         _ candidates: inout [LayerHolder], _ observer: PullObserver
     ) async throws -> Set<Int> {
         // Those that were removed meanwhile are read in vain, which costs their bytes.
@@ -205,7 +209,7 @@ package final class LayerPuller: Sendable {
         let copied = try local.copy(to: target, in: store)
         for ordinal in copied.ordinals { isThere[ordinal] = true }
         if copied.bytes > 0 { observer.deduplicated(copied.bytes) }
-        return (isThere.indices.filter { !isThere[$0] }, OldVersions(local, of: target.table, in: store))
+        return (isThere.indices.filter { !isThere[$0] }, OldVersions(local, of: target, in: store))
     }
 
     /// Asks one holder after the other for the manifest; those that were asked are taken from `candidates`.

@@ -73,6 +73,9 @@ package struct LayerServer: Sendable {
                     case .wantPieces(let request, let ranges, let pieces):
                         let pack = try await BlockingThread.runPooled { try packer.pieces(request, ranges, pieces) }
                         guard try await handoff.send(pack) else { return }
+                    case .wantPatch(let request, let ranges, let base):
+                        let pack = try await BlockingThread.runPooled { try packer.patch(request, ranges, base) }
+                        guard try await handoff.send(pack) else { return }
                     default: throw TransferError.unexpectedMessage("a message that only holders send")
                     }
                 }

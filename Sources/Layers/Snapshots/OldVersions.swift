@@ -10,63 +10,69 @@ struct OldVersions: Sendable {
     /// How far a chunk may have moved within its file.
     private static let shiftMax: Int64 = 1 << 20
 
-    /// A chunk of an old version.
-    struct Source: Sendable {
-        var layer: Digest
-        var place: ChunkTable.Place
-        var length: Int
-    }
-
     /// Layers that are read here; the caller has pinned them.
     let layers: [Digest]
     private let manifests: [Digest: LayerManifest]
+    private let renamed: [Digest: RenamedFiles]
     /// What the new version has unchanged: no missing chunk was made of it.
     private let unchanged: Set<Digest>
 
     /// `local` is what was found of the layer's chunks in layers of this node.
-    init(_ local: LocalChunks, of table: ChunkTable, in store: SnapshotStore) {
+    init(_ local: LocalChunks, of target: PulledLayer, in store: SnapshotStore) {
+        let table = target.table
         var bytes: [Digest: Int] = [:]
         for source in local.sources { bytes[source.layer, default: 0] += table.chunks[source.ordinal].length }
         let most = bytes.sorted { ($0.value, $1.key) > ($1.value, $0.key) }.prefix(Self.layersMax).map(\.key)
         var manifests: [Digest: LayerManifest] = [:]
         for layer in most { manifests[layer] = try? store.manifest(of: layer) }
         self.manifests = manifests
+        renamed = manifests.mapValues { RenamedFiles(of: $0, in: target.manifest) }
         layers = most.filter { manifests[$0] != nil }
         unchanged = layers.isEmpty ? [] : Set(table.chunks.map(\.digest))
     }
 
-    /// Old chunks that were where the `chunks` of one file, in its order, are now, near them at least.
-    func sources(of chunks: ArraySlice<ChunkTable.Chunk>, at path: [UInt8]) -> [Source] {
-        guard let first = chunks.first, let last = chunks.last else { return [] }
+    /// Old chunks that were where the `chunks` of one file, in its order, are now, near them at least; nil without any.
+    func base(of chunks: [ChunkTable.Chunk], in file: LayerEntry) -> PatchBase? {
+        guard let first = chunks.first, let last = chunks.last else { return nil }
         let low = first.place.offset - Self.shiftMax
         let high = last.place.offset + Int64(last.length) + Self.shiftMax
-        var sources: [Source] = []
         for layer in layers {
-            guard let manifest = manifests[layer], case let entry = manifest.lowerBound(of: path),
-                entry < manifest.entries.count, manifest.entries[entry].path == path,
+            guard let manifest = manifests[layer] else { continue }
+            let there = manifest.lowerBound(of: file.path)
+            let isThere = there < manifest.entries.count && manifest.entries[there].path == file.path
+            guard let entry = isThere ? there : renamed[layer]?.predecessor(of: file),
                 case .file(let size, let content) = manifest.entries[entry].kind
             else { continue }
+            var base = PatchBase(layer: layer)
             content.forEachChunk(size: size) { _, offset, length, digest in
                 guard offset < high, offset + Int64(length) > low, !unchanged.contains(digest) else { return }
-                let place = ChunkTable.Place(entry: entry, offset: offset)
-                sources.append(Source(layer: layer, place: place, length: length))
+                base.append(PatchBase.Stretch(place: ChunkTable.Place(entry: entry, offset: offset), length: length))
             }
+            if base.bytes > 0 { return base }
         }
-        return sources
+        return nil
     }
 
-    /// The pieces of old chunks, as far as they can be read.
-    func pieces(of sources: [Source], in store: SnapshotStore) -> KnownPieces {
+    /// The pieces of the old chunks of a base, as far as they can be read.
+    func pieces(of base: PatchBase, in store: SnapshotStore) -> KnownPieces {
         var known = KnownPieces()
+        guard let manifest = manifests[base.layer],
+            var reader = try? ChunkReader(manifest, at: store.contentPath(of: base.layer))
+        else { return known }
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
         defer { buffer.deallocate() }
-        for layer in layers {
-            guard let manifest = manifests[layer],
-                var reader = try? ChunkReader(manifest, at: store.contentPath(of: layer))
-            else { continue }
-            for source in sources where source.layer == layer {
-                let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<source.length])
-                do throws(SnapshotError) { try reader.read(into: bytes, from: source.place) } catch { continue }
+        for stretch in base.stretches {
+            guard case .file(let size, let content) = manifest.entries[stretch.place.entry].kind else { continue }
+            let range = stretch.place.offset..<stretch.place.offset + Int64(stretch.length)
+            var chunks: [PatchBase.Stretch] = []
+            content.forEachChunk(size: size) { _, offset, length, _ in
+                guard range.contains(offset) else { return }
+                chunks.append(
+                    .init(place: ChunkTable.Place(entry: stretch.place.entry, offset: offset), length: length))
+            }
+            for chunk in chunks {
+                let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<chunk.length])
+                do throws(SnapshotError) { try reader.read(into: bytes, from: chunk.place) } catch { continue }
                 known.add(UnsafeRawBufferPointer(bytes))
             }
         }

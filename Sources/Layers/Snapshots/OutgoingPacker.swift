@@ -19,6 +19,8 @@ final class OutgoingPacker: Sendable {
     private let choice = Mutex(CompressionChoice())
     /// Of a manifest's bytes half are digests: more effort gives nothing.
     private static let manifestLevel: Int32 = 1
+    /// Level 3 makes the patches of real upgrades 4 % shorter, in twice the time.
+    private static let patchLevel: Int32 = 1
 
     init(_ id: Digest, of store: SnapshotStore) {
         self.id = id
@@ -70,6 +72,23 @@ final class OutgoingPacker: Sendable {
             try reader.read(chunks, into: buffer)
         } use: { plain, frame in
             outgoing(request, plain, frame, isTried: true, contentBytes: bytes)
+        }
+    }
+
+    /// A pack that is compressed with `base` as its prefix, or the word that the base is not here.
+    func patch(_ request: Int, _ ranges: [Range<Int>], _ base: PatchBase) throws -> Outgoing {
+        let served = try chunks()
+        let chunks = try served.wanted(ranges)
+        guard let prefix = store.bytes(of: base) else {
+            return Outgoing(messages: [TransferMessage.noBase(request: request).encoded()], bytes: 0, contentBytes: 0)
+        }
+        var reader = try ChunkReader(served.manifest, at: store.contentPath(of: id))
+        return try coder.encode(chunks.reduce(0) { $0 + $1.length }, level: Self.patchLevel, prefix: prefix) { buffer in
+            try reader.read(chunks, into: buffer)
+        } use: { plain, frame in
+            let encoded = frame ?? plain
+            return Self.outgoing(
+                request, frame == nil ? .plain : .zstd, encoded, of: plain.count, content: encoded.count)
         }
     }
 
@@ -152,13 +171,20 @@ final class OutgoingPacker: Sendable {
             let isWorthIt = choice.withLock { $0.compressed(from: plain.count, to: frame?.count ?? plain.count) }
             if isWorthIt, let frame { (encoded, coding) = (frame, .zstd) }
         }
+        return Self.outgoing(request, coding, encoded, of: plain.count, content: contentBytes)
+    }
+
+    private static func outgoing(
+        _ request: Int, _ coding: TransferMessage.Coding, _ encoded: UnsafeRawBufferPointer, of plainBytes: Int,
+        content contentBytes: Int
+    ) -> Outgoing {
         var messages: [[UInt8]] = []
         var position = 0
         repeat {
             let end = min(encoded.count, position + TransferMessage.payloadBytesMax)
             var message =
                 position == 0
-                ? Self.head(request, coding, plain: plain.count, encoded: encoded.count) : Self.partHead
+                ? Self.head(request, coding, plain: plainBytes, encoded: encoded.count) : Self.partHead
             message.reserveCapacity(message.count + end - position)
             message += encoded[position..<end]
             messages.append(message)

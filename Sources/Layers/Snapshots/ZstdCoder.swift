@@ -28,9 +28,9 @@ final class ZstdCoder: @unchecked Sendable {
 
     /// Lets `fill` write `count` bytes and shows them to `use`, with one frame of them unless that would not be shorter.
     ///
-    /// With a level of nil they are not compressed. What is shown is there until `use` returns.
+    /// With a level of nil they are not compressed. The frame may refer to the bytes of `prefix`. What is shown is there until `use` returns.
     func encode<Result: Sendable>(
-        _ count: Int, level: Int32?, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
+        _ count: Int, level: Int32?, prefix: [UInt8] = [], fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
     ) throws -> Result {
         try turn.withLock { _ in
@@ -40,10 +40,26 @@ final class ZstdCoder: @unchecked Sendable {
             guard let level, count > Self.bytesMin, let context else {
                 return try use(UnsafeRawBufferPointer(plain), nil)
             }
-            let size = ZSTD_compressCCtx(context, encoded.baseAddress, count - 1, plain.baseAddress, count, level)
+            let size =
+                prefix.isEmpty
+                ? ZSTD_compressCCtx(context, encoded.baseAddress, count - 1, plain.baseAddress, count, level)
+                : compress(count, in: context, level: level, after: prefix)
             let isShorter = ZSTD_isError(size) == 0
             let frame = isShorter ? UnsafeRawBufferPointer(rebasing: encoded[..<size]) : nil
             return try use(UnsafeRawBufferPointer(plain), frame)
+        }
+    }
+
+    private func compress(_ count: Int, in context: OpaquePointer, level: Int32, after prefix: [UInt8]) -> Int {
+        ZSTD_CCtx_reset(context, ZSTD_reset_session_and_parameters)
+        ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, level)
+        // The window holds base and pack. The level's own small tables would forget most of the base.
+        ZSTD_CCtx_setParameter(context, ZSTD_c_windowLog, 25)
+        ZSTD_CCtx_setParameter(context, ZSTD_c_hashLog, 20)
+        ZSTD_CCtx_setParameter(context, ZSTD_c_chainLog, 20)
+        return prefix.withUnsafeBytes { prefix in
+            ZSTD_CCtx_refPrefix(context, prefix.baseAddress, prefix.count)
+            return ZSTD_compress2(context, encoded.baseAddress, count - 1, plain.baseAddress, count)
         }
     }
 
@@ -53,10 +69,16 @@ final class ZstdCoder: @unchecked Sendable {
     /// The `count` bytes that one frame holds; nil when it is damaged or holds another number of bytes.
     ///
     /// Whatever the frame says, no more than `count` bytes are taken.
-    static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
-        var size = 0
+    static func decompress(_ encoded: ArraySlice<UInt8>, count: Int, prefix: [UInt8] = []) -> [UInt8]? {
+        guard let context = ZSTD_createDCtx() else { return nil }
+        defer { ZSTD_freeDCtx(context) }
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
-            size = encoded.withUnsafeBytes { ZSTD_decompress(buffer.baseAddress, count, $0.baseAddress, $0.count) }
+            let size = prefix.withUnsafeBytes { prefix in
+                if !prefix.isEmpty { ZSTD_DCtx_refPrefix(context, prefix.baseAddress, prefix.count) }
+                return encoded.withUnsafeBytes {
+                    ZSTD_decompressDCtx(context, buffer.baseAddress, count, $0.baseAddress, $0.count)
+                }
+            }
             filled = ZSTD_isError(size) != 0 ? 0 : size
         }
         return bytes.count == count ? bytes : nil

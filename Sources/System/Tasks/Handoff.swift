@@ -7,6 +7,7 @@ package final class Handoff<Element: Sendable>: Sendable {
         var end: Result<Void, any Error>?
         var receiver: CheckedContinuation<Void, Never>?
         var sender: CheckedContinuation<Void, Never>?
+        var watcher: CheckedContinuation<Void, Never>?
     }
 
     private let capacity: Int
@@ -41,7 +42,7 @@ package final class Handoff<Element: Sendable>: Sendable {
     package func finish(throwing error: (any Error)? = nil) {
         let waiters = state.withLock { state -> [CheckedContinuation<Void, Never>?] in
             if state.end == nil { state.end = error.map { .failure($0) } ?? .success(()) }
-            return [state.receiver.take(), state.sender.take()]
+            return [state.receiver.take(), state.sender.take(), state.watcher.take()]
         }
         for waiter in waiters { waiter?.resume() }
     }
@@ -58,6 +59,16 @@ package final class Handoff<Element: Sendable>: Sendable {
         try await take { buffer in
             defer { buffer.removeAll() }
             return buffer
+        }
+    }
+
+    /// Lets the receiver wait until `finish` is called, without taking an element.
+    ///
+    /// - Throws: `CancellationError`.
+    package func waitForEnd() async throws {
+        while state.withLock({ $0.end == nil }) {
+            try Task.checkCancellation()
+            await wait(in: \.watcher) { $0.end == nil }
         }
     }
 

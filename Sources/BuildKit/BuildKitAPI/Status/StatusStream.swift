@@ -31,7 +31,8 @@ enum StatusStream {
             while let events = try await queue.takeAll() {
                 for event in events { open.note(event) }
                 try await send(events)
-                try await Task.sleep(for: batching)
+                // The end of the build does not wait for a batch to fill.
+                _ = try await withTimeLimit(batching) { try await queue.waitForEnd() }
             }
             // Clients show a vertex without an end as running for ever.
             let ends = open.cancelled(at: Int64(Date().timeIntervalSince1970 * 1e9))

@@ -35,14 +35,12 @@ struct LayerPacker: Sendable {
     /// With an `epoch` no file of the other layers is newer than that, in seconds since 1970. `base` are the diff ids of
     /// the base image.
     func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [Packed] {
-        var packed: [Packed] = []
-        var isBase = true
-        for (index, layer) in chain.layers.enumerated() {
+        let baseCount = zip(chain.layers, base).prefix { $0.diffID == $1 }.count
+        let packed = try await ImageLoader.parallel(Array(chain.layers.indices)) { index in
             try Task.checkCancellation()
-            isBase = isBase && index < base.count && layer.diffID == base[index]
-            packed.append(try await pack(layer, epoch: isBase ? nil : epoch))
+            return (index: index, layer: try await pack(chain.layers[index], epoch: index < baseCount ? nil : epoch))
         }
-        return packed
+        return packed.sorted { $0.index < $1.index }.map(\.layer)
     }
 
     private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> Packed {

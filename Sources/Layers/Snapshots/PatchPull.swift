@@ -1,0 +1,109 @@
+internal import ClusterModel
+internal import OCI
+internal import Tasks
+internal import Transfer
+
+/// Fetches changed chunks from a holder that has their old versions too, compressed with these as zstd's prefix.
+///
+/// A new release of a program moves addresses all over its file, so that few pieces stay equal but most bytes do.
+struct PatchPull: ChangePull {
+    /// Requests that are under way: the holder compresses one while this side stores the other.
+    private static let requestsMax = 2
+
+    private let target: PulledLayer
+    private let part: LayerPart?
+    private let batches: [ChangedChunks]
+
+    /// Nil when there is not enough to gain.
+    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
+        self.target = target
+        self.part = part
+        batches = ChangedChunks.batches(missing, of: target, old)
+        guard !batches.isEmpty else { return nil }
+    }
+
+    func run(
+        on stream: any PeerStream, of holder: UInt64, waits: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
+    ) async throws {
+        try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { heard in
+            var inbox = HolderInbox(stream, waits: waits)
+            var waiting = Array(batches.indices)[...]
+            var asked: [Int] = []
+            while true {
+                while asked.count < Self.requestsMax, let next = waiting.popFirst() {
+                    let want = TransferMessage.wantPatch(request: next, batches[next].ranges(part), batches[next].base)
+                    try await stream.send(want.encoded())
+                    asked.append(next)
+                }
+                guard !asked.isEmpty else { return }
+                let number = asked.removeFirst()
+                let batch = batches[number]
+                guard let pack = try await pack(number, &inbox, heard) else {
+                    waiting.removeAll { batches[$0].base.layer == batch.base.layer }
+                    continue
+                }
+                let ordinals = try await BlockingThread.runPooled { try self.store(batch, pack, in: store) }
+                stored(ordinals)
+                let bytes = ordinals.reduce(0) { $0 + target.table.chunks[$1].length }
+                // A patch does not tell new bytes from old ones: its length stands for the new ones.
+                observer.received(holder, Int64(pack.encodedBytes), Int64(pack.encodedBytes))
+                observer.deduplicated(Int64(max(0, bytes - pack.encodedBytes)))
+            }
+        }
+    }
+
+    /// Nil when the holder cannot read the base.
+    private func pack(_ number: Int, _ inbox: inout HolderInbox, _ heard: ProgressReport) async throws -> ReceivedPack?
+    {
+        var assembler = PackAssembler()
+        while let (message, bytes) = try await inbox.next({ heard(.waiting) }) {
+            if message == .noBase(request: number) {
+                heard(.answer)
+                return nil
+            }
+            let pack = try assembler.receive(message) { $0 == number ? batches[number].bytes : nil }
+            heard(pack == nil ? .part(bytes: bytes) : .answer)
+            if let pack { return pack }
+        }
+        throw TransferError.endedEarly
+    }
+
+    /// Wrong chunks are nobody's lie: the old files of either side may be damaged.
+    private func store(_ batch: ChangedChunks, _ pack: ReceivedPack, in store: SnapshotStore) throws -> [Int] {
+        let plain =
+            pack.coding == .plain
+            ? Array(pack.bytes)
+            : store.bytes(of: batch.base).flatMap { ZstdCoder.decompress(pack.bytes, count: batch.bytes, prefix: $0) }
+        guard let plain else { return [] }
+        return try plain.withUnsafeBytes { bytes in
+            var stored: [Int] = []
+            var start = 0
+            for ordinal in batch.ownOrdinals(part) {
+                let end = start + target.table.chunks[ordinal].length
+                if try target.store(ordinal, UnsafeRawBufferPointer(rebasing: bytes[start..<end])) {
+                    stored.append(ordinal)
+                }
+                start = end
+            }
+            return stored
+        }
+    }
+}
+
+extension SnapshotStore {
+    /// The bytes of a base, which nobody has checked; nil when its layer is not here or does not have them.
+    func bytes(of base: PatchBase) -> [UInt8]? {
+        guard (try? pin([base.layer])) != nil else { return nil }
+        defer { unpin([base.layer]) }
+        guard let manifest = try? manifest(of: base.layer), base.fits(manifest) else { return nil }
+        return try? [UInt8](unsafeUninitializedCapacity: base.bytes) { buffer, count in
+            var reader = try ChunkReader(manifest, at: contentPath(of: base.layer))
+            for stretch in base.stretches {
+                let room = UnsafeMutableRawBufferPointer(buffer)[count..<count + stretch.length]
+                try reader.read(into: UnsafeMutableRawBufferPointer(rebasing: room), from: stretch.place)
+                count += stretch.length
+            }
+        }
+    }
+}
