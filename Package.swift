@@ -73,6 +73,7 @@ let package = Package(
         library("CZstd", "libzstd", apt: "libzstd-dev"),
         library("CZlib", "zlib", apt: "zlib1g-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
+        library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
 
         // Values.
@@ -109,6 +110,7 @@ let package = Package(
             "Snapshots", in: "Sources/Layers",
             ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
+        target("HTTPServing", in: "Sources/System", ["CLinux", "CMicroHTTPD", "Tasks"]),
         target("Registry", in: "Sources/Layers", ["HTTP", "OCI", logging]),
         target(
             "Images", in: "Sources/Layers",
@@ -163,6 +165,7 @@ let package = Package(
                 "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire", "Worker", logging,
                 protobuf,
             ]),
+        target("Watching", in: "Sources/Node", ["HTTPServing", "PeerRuntime", "Ports"]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
@@ -176,7 +179,7 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "PeerRuntime",
+                "HTTPServing", "PeerRuntime", "Watching",
                 "Provenance", "Registry", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
@@ -240,6 +243,7 @@ let package = Package(
         tests("GitTests", ["Git", "OCI", "Ports", "RegistryFixtures", "Snapshots"]),
         tests("RecordsTests", ["CacheMap", "ClusterModel", "OCI", "Records"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
         tests("RegistryTests", ["OCI", "Registry", "RegistryFixtures", logging]),
         tests(
             "ImagesTests",

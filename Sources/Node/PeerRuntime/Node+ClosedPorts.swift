@@ -17,9 +17,9 @@ extension Node {
             advertised: advertised, mark: MachineNetwork.mark, addresses: addresses)
     }
 
-    /// Where a node listens but for peers: for clients, and for nodes that look for others by multicast DNS.
+    /// Where a node listens but for peers: for clients, for browsers, and for nodes that look for others by multicast DNS.
     private static func otherListeners(_ settings: NodeParameters) -> [PeerAddress] {
-        settings.clientAddresses
+        settings.clientAddresses + [settings.httpAddress].compactMap(\.self)
             + (settings.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: LinkBeacon.port)] : [])
     }
 

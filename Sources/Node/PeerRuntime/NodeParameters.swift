@@ -75,6 +75,9 @@ package struct NodeParameters: Sendable {
     package var devices: DeviceSettings
     /// Where clients are served over TCP: steps are kept from there.
     package var clientAddresses: [PeerAddress]
+    /// Where the node serves its page and metrics, with the real port; nil if it does not.
+    package var httpAddress: PeerAddress?
+    package var httpHasTLS = false
     package var version: String
     /// Unix time in seconds at the start, and a seed for randomness: taken by the wiring, not here.
     package var startSeconds: UInt32

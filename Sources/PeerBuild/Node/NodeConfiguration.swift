@@ -23,6 +23,8 @@ struct NodeConfiguration: Sendable, Hashable {
     var root = NodeConfiguration.defaultRoot
     /// Client API listeners: `unix:///PATH` or `tcp://HOST:PORT`.
     var addresses: [ListenAddress] = []
+    /// Where the page, metrics and probes are served.
+    var http = HTTPSetting.usual
     /// HOST:PORT of gossip (UDP) and peer links (TCP).
     var bind = NodeConfiguration.defaultBindWithoutKey
     /// HOST:PORT that other nodes reach this one at, up to 3, the best first; none means what `bind` says.

@@ -1,6 +1,7 @@
 internal import BuildKitAPI
 internal import DiskAccount
 internal import Foundation
+internal import HTTPServing
 internal import Logging
 internal import PeerRuntime
 
@@ -11,18 +12,26 @@ extension NodeCommand {
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
     static func serve(_ configuration: NodeConfiguration) async throws {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
-        let parameters = try configuration.parameters()
+        var parameters = try configuration.parameters()
         do {
             try APIAddress.checkExposure(
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
+            let port = try HTTPPort(configuration)
+            port?.enter(in: &parameters)
             let service = try await RunningNode.start(
                 parameters, addresses: configuration.apiAddresses, tls: configuration.apiTLS, logger: logger)
+            let web: HTTPServer?
+            do { web = try port?.serve(service.node, logger: logger) } catch {
+                await service.stop(grace: .zero)
+                throw error
+            }
             if !parameters.disk.collects, parameters.disk.minimumFree != nil || parameters.disk.policies != nil {
                 logger.warning(
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
             }
             await service.untilToldToStop(logger: logger)
             await service.stop(grace: stopGrace)
+            await web?.stop()
         } catch {
             throw NodeServiceError(error)
         }

@@ -58,6 +58,7 @@ extension NodeSettings {
             readLists(&result)
             readLog(&result)
             readTLS(&result)
+            readHTTP(&result)
             result.registries = settings.registries
             result.devices = settings.devices ?? result.devices
             return result
@@ -297,6 +298,19 @@ extension NodeSettings {
                     .addr, "tcp://\(host):\(port)",
                     "is reachable from other machines: give --tlscacert, --tlscert and --tlskey, or --insecure")
             }
+        }
+
+        private mutating func readHTTP(_ result: inout NodeConfiguration) {
+            guard let text = text(.http) else { return }
+            guard text != "off" else { return result.http = .off }
+            guard let (host, port) = Self.endpoint(text) else {
+                return fault(.http, text, "must be HOST:PORT, such as 127.0.0.1:7980 or 0.0.0.0:7980, or off")
+            }
+            result.http = .at(host: host, port: port)
+            guard result.tls == nil, !result.isInsecure, !Self.isLoopback(host) else { return }
+            fault(
+                .http, text, "is reachable from other machines: give --tlscacert, --tlscert and --tlskey, or --insecure"
+            )
         }
 
         // MARK: Values

@@ -5,17 +5,18 @@ internal import Glibc
 ///
 /// It is bound here and not by the transport to give each failure its own words, and to set the mode of a Unix socket
 /// before anyone can connect to it.
-struct ListeningSocket: Sendable {
+package struct ListeningSocket: Sendable {
     /// The address with its real port.
-    let address: APIAddress
-    let descriptor: CInt
+    package let address: APIAddress
+    package let descriptor: CInt
 
     /// Connections that may wait to be accepted.
     static let backlog: CInt = 1024
     /// Owner and group may connect.
     static let unixMode: mode_t = 0o660
 
-    static func open(_ address: APIAddress) throws(APIServerError) -> ListeningSocket {
+    /// Binds and listens.
+    package static func open(_ address: APIAddress) throws(APIServerError) -> ListeningSocket {
         switch address {
         case .unix(let path): ListeningSocket(address: address, descriptor: try openUnix(path, address))
         case .tcp(let host, let port): try openTCP(host: host, port: port, address)

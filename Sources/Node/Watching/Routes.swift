@@ -1,0 +1,22 @@
+package import HTTPServing
+package import PeerRuntime
+internal import Ports
+
+/// Says which part of a node answers a path of its HTTP port.
+package struct Routes: Sendable {
+    /// The probes of Kubernetes have no client certificate. Their answers tell nothing of builds.
+    package static let openPaths: Set<String> = ["/livez", "/readyz"]
+
+    private let node: Node
+
+    package init(node: Node) { self.node = node }
+
+    /// The response to a request that the server has let in.
+    package func answer(_ request: ServedRequest) async -> ServedResponse {
+        switch request.path {
+        case "/livez": return .text("ok")
+        case "/readyz": return node.door.refusal == nil ? .text("ok") : .text("draining", status: 503)
+        default: return .text("this node has nothing at this path", status: 404)
+        }
+    }
+}

@@ -1,0 +1,172 @@
+internal import CMicroHTTPD
+internal import Synchronization
+
+/// The part of a server that runs on the threads of its connections.
+final class Responder: Sendable {
+    /// The library asks a stream for so many bytes at once.
+    private static let blockBytes = 16 << 10
+
+    private let access: HTTPServer.Access
+    private let openPaths: Set<String>
+    private let limits: ServingLimits
+    private let handler: HTTPServer.Handler
+    private let streams = Atomic(0)
+
+    init(
+        access: HTTPServer.Access, openPaths: Set<String>, limits: ServingLimits, handler: @escaping HTTPServer.Handler
+    ) {
+        self.access = access
+        self.openPaths = openPaths
+        self.limits = limits
+        self.handler = handler
+    }
+
+    /// The library calls it with the head of a request, with each part of its body, and at its end.
+    static let callback: MHD_AccessHandlerCallback = { context, connection, path, method, _, _, bodyBytes, note in
+        guard let context, let connection, let path, let method, let note, bodyBytes?.pointee == 0 else {
+            return peerbuild_http_no
+        }
+        let responder = Unmanaged<Responder>.fromOpaque(context).takeUnretainedValue()
+        let request = ServedRequest(
+            method: String(cString: method), path: String(cString: path),
+            query: Responder.values(peerbuild_http_query, of: connection),
+            headers: Responder.values(peerbuild_http_header, of: connection))
+        guard note.pointee == nil else { return responder.answer(request, on: connection) }
+        // A response at the first call ends the connection, and no body is read.
+        if let refusal = responder.refusal(of: request, on: connection) {
+            return responder.send(refusal, on: connection)
+        }
+        note.pointee = context
+        return peerbuild_http_yes
+    }
+
+    private static func values(_ kind: MHD_ValueKind, of connection: OpaquePointer) -> [String: String] {
+        var values: [String: String] = [:]
+        withUnsafeMutablePointer(to: &values) { values in
+            _ = MHD_get_connection_values(
+                connection, kind,
+                { values, kind, name, value in
+                    guard let values, let name else { return peerbuild_http_yes }
+                    let key = kind == peerbuild_http_header ? String(cString: name).lowercased() : String(cString: name)
+                    values.assumingMemoryBound(to: [String: String].self).pointee[key] =
+                        value.map { String(cString: $0) } ?? ""
+                    return peerbuild_http_yes
+                }, values)
+        }
+        return values
+    }
+
+    private func refusal(of request: ServedRequest, on connection: OpaquePointer) -> ServedResponse? {
+        guard request.method == "GET" || request.method == "HEAD" else {
+            var response = ServedResponse.text("this port answers GET and HEAD only", status: 405)
+            response.headers["Allow"] = "GET, HEAD"
+            return response
+        }
+        guard !openPaths.contains(request.path) else { return nil }
+        switch access {
+        case .loopback where !request.namesLoopback:
+            return .text(
+                "this node answers to localhost and 127.0.0.1 only; for other names start it with --http HOST:PORT",
+                status: 403)
+        case .certified where peerbuild_http_is_certified(connection) == 0:
+            return .text(
+                "this node needs a client certificate that its --tlscacert has signed, as for builds", status: 403)
+        default: return nil
+        }
+    }
+
+    private func answer(_ request: ServedRequest, on connection: OpaquePointer) -> MHD_Result {
+        guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
+        let task = Task { await respond(to: request, by: stream) }
+        let exchange = Exchange(stream: stream, task: task, connection: connection, idleSeconds: limits.idleSeconds)
+        let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.answerSeconds)
+        exchange.restartIdleTime()
+        let late = "the node had no answer within \(limits.answerSeconds) s; try again"
+        return send(head ?? .text(late, status: 503), on: connection, exchange: exchange)
+    }
+
+    private func respond(to request: ServedRequest, by stream: ResponseStream) async {
+        let response = await handler(request)
+        guard case .stream(let write) = response.body, request.method == "GET" else {
+            stream.begin(response)
+            return stream.end(well: true)
+        }
+        defer { streams.subtract(1, ordering: .relaxed) }
+        guard streams.add(1, ordering: .relaxed).newValue <= limits.streamsMax else {
+            return stream.begin(
+                .text("\(limits.streamsMax) streams are open at this node; close one or ask another node", status: 503))
+        }
+        stream.begin(response)
+        do {
+            try await write(stream)
+            stream.end(well: true)
+        } catch {
+            stream.end(well: false)
+        }
+    }
+
+    private func send(_ response: ServedResponse, on connection: OpaquePointer, exchange: Exchange? = nil) -> MHD_Result
+    {
+        let made: OpaquePointer?
+        switch response.body {
+        case .bytes(let bytes):
+            made = bytes.withUnsafeBytes {
+                MHD_create_response_from_buffer(
+                    $0.count, UnsafeMutableRawPointer(mutating: $0.baseAddress), peerbuild_http_copy)
+            }
+        case .stream: made = exchange?.response(blockBytes: Self.blockBytes)
+        }
+        guard let made else { return peerbuild_http_no }
+        defer { MHD_destroy_response(made) }
+        let usual = ["X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"]
+        for (name, value) in usual.merging(response.headers, uniquingKeysWith: { $1 }) {
+            MHD_add_response_header(made, name, value)
+        }
+        return MHD_queue_response(connection, UInt32(response.status), made)
+    }
+}
+
+/// One request at its connection's thread. Its task is cancelled when the library lets go of it.
+private final class Exchange {
+    private let stream: ResponseStream
+    private let task: Task<Void, Never>
+    private let connection: OpaquePointer
+    private let idleSeconds: Int
+
+    init(stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer, idleSeconds: Int) {
+        self.stream = stream
+        self.task = task
+        self.connection = connection
+        self.idleSeconds = idleSeconds
+    }
+
+    deinit {
+        stream.close()
+        task.cancel()
+    }
+
+    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleSeconds)) }
+
+    /// A response of unknown length that reads the stream, and keeps this exchange.
+    func response(blockBytes: Int) -> OpaquePointer? {
+        let kept = Unmanaged.passRetained(self)
+        let response = MHD_create_response_from_callback(
+            UInt64.max, blockBytes,
+            { context, _, buffer, count in
+                guard let context else { return -2 }
+                return Unmanaged<Exchange>.fromOpaque(context).takeUnretainedValue()
+                    .read(into: UnsafeMutableRawBufferPointer(start: buffer, count: count))
+            }, kept.toOpaque(), { context in context.map { Unmanaged<Exchange>.fromOpaque($0).release() } })
+        if response == nil { kept.release() }
+        return response
+    }
+
+    private func read(into buffer: UnsafeMutableRawBufferPointer) -> Int {
+        defer { restartIdleTime() }
+        return switch stream.read(into: buffer, socket: peerbuild_http_socket(connection)) {
+        case .bytes(let count): count
+        case .end: -1  // MHD_CONTENT_READER_END_OF_STREAM
+        case .broken: -2  // MHD_CONTENT_READER_END_WITH_ERROR
+        }
+    }
+}

@@ -1,0 +1,51 @@
+#pragma once
+// libmicrohttpd takes its options as variable arguments, which Swift cannot pass.
+#include <gnutls/gnutls.h>
+#include <gnutls/x509.h>
+#include <microhttpd.h>
+
+// How Swift names the cases of these enums depends on the library's version.
+static const enum MHD_Result peerbuild_http_yes = MHD_YES, peerbuild_http_no = MHD_NO;
+static const enum MHD_ValueKind peerbuild_http_header = MHD_HEADER_KIND, peerbuild_http_query = MHD_GET_ARGUMENT_KIND;
+static const enum MHD_ResponseMemoryMode peerbuild_http_copy = MHD_RESPMEM_MUST_COPY;
+
+/// Serves a listening socket with a thread for each connection. The three PEM texts are all NULL, or none is.
+static inline struct MHD_Daemon *peerbuild_http_start(
+    int socket, MHD_AccessHandlerCallback answer, void *context, unsigned connections, unsigned connections_per_address,
+    size_t head_bytes, unsigned idle_seconds, const char *authority, const char *certificate, const char *key) {
+    unsigned flags = MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_THREAD_PER_CONNECTION | MHD_USE_ITC;
+    struct MHD_OptionItem options[] = {
+        {MHD_OPTION_LISTEN_SOCKET, socket, NULL},
+        {MHD_OPTION_CONNECTION_LIMIT, connections, NULL},
+        {MHD_OPTION_PER_IP_CONNECTION_LIMIT, connections_per_address, NULL},
+        {MHD_OPTION_CONNECTION_MEMORY_LIMIT, (intptr_t)head_bytes, NULL},
+        {MHD_OPTION_CONNECTION_TIMEOUT, idle_seconds, NULL},
+        {key ? MHD_OPTION_HTTPS_MEM_KEY : MHD_OPTION_END, 0, (void *)key},
+        {MHD_OPTION_HTTPS_MEM_CERT, 0, (void *)certificate},
+        {MHD_OPTION_HTTPS_MEM_TRUST, 0, (void *)authority},
+        {MHD_OPTION_HTTPS_PRIORITIES, 0, (void *)"NORMAL:-VERS-TLS1.0:-VERS-TLS1.1"},
+        {MHD_OPTION_END, 0, NULL},
+    };
+    return MHD_start_daemon(
+        key ? flags | MHD_USE_TLS : flags, 0, NULL, NULL, answer, context, MHD_OPTION_ARRAY, options, MHD_OPTION_END);
+}
+
+static inline int peerbuild_http_socket(struct MHD_Connection *connection) {
+    const union MHD_ConnectionInfo *info = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD);
+    return info ? info->connect_fd : -1;
+}
+
+/// Lets the idle time of a connection begin now: the client is not to blame for the time that the server took.
+static inline void peerbuild_http_restart_idle_time(struct MHD_Connection *connection, unsigned idle_seconds) {
+    MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, 0u);
+    MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, idle_seconds);
+}
+
+/// Whether the client has shown a certificate for clients that is valid now and that the authority signed.
+static inline int peerbuild_http_is_certified(struct MHD_Connection *connection) {
+    const union MHD_ConnectionInfo *info = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
+    if (!info || !info->tls_session) return 0;
+    gnutls_typed_vdata_st purpose = {GNUTLS_DT_KEY_PURPOSE_OID, (unsigned char *)GNUTLS_KP_TLS_WWW_CLIENT, 0};
+    unsigned faults = 1;
+    return gnutls_certificate_verify_peers((gnutls_session_t)info->tls_session, &purpose, 1, &faults) == 0 && faults == 0;
+}

@@ -1,0 +1,113 @@
+import Glibc
+import HTTP
+import HTTPServing
+import Testing
+
+@Suite(.timeLimit(.minutes(1))) struct HTTPServerTests {
+    /// Runs `body` with the URL of a server on loopback.
+    private func serving(
+        _ limits: ServingLimits = ServingLimits(), _ handler: @escaping HTTPServer.Handler,
+        _ body: (String) async throws -> Void
+    ) async throws {
+        let descriptor = socket(AF_INET, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
+        var address = sockaddr_in()
+        (address.sin_family, address.sin_addr.s_addr) = (sa_family_t(AF_INET), inet_addr("127.0.0.1"))
+        var length = socklen_t(MemoryLayout<sockaddr_in>.size)
+        withUnsafeMutablePointer(to: &address) {
+            $0.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                _ = (bind(descriptor, $0, length), listen(descriptor, 16), getsockname(descriptor, $0, &length))
+            }
+        }
+        let server = try HTTPServer(
+            listening: descriptor, access: .loopback, openPaths: ["/open"], limits: limits, handler: handler)
+        var failure: (any Error)?
+        do { try await body("http://127.0.0.1:\(address.sin_port.bigEndian)") } catch { failure = error }
+        await server.stop()
+        if let failure { throw failure }
+    }
+
+    private func ask(
+        _ url: String, method: String = "GET", _ name: String = "X-A", _ value: String = "b"
+    ) async throws
+        -> String
+    {
+        let client = HTTPClient()
+        defer { client.shutdown() }
+        var request = HTTPRequest(method, url: url)
+        request.set(name, value)
+        let answer = try await client.send(request)
+        var bytes: [UInt8] = []
+        for try await piece in answer.body { bytes += piece }
+        return answer.status == 200 ? String(decoding: bytes, as: UTF8.self) : "\(answer.status)"
+    }
+
+    @Test func `a handler gets only requests that are let in`() async throws {
+        try await serving(ServingLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
+            url in
+            let answers = [
+                try await ask(url + "/a%20b?q=1%262"), try await ask(url, "Host", "localhost:9"),
+                try await ask(url, "Host", "127.0.0.1.example.org"),
+                try await ask(url + "/open", "Host", "example.org"),
+                try await ask(url, method: "DELETE"),
+                try await ask(url, "Cookie", String(repeating: "c", count: 40_000)),
+            ]
+            #expect(answers == ["/a b 1&2 b\n", "/  \n", "403", "/open  \n", "405", "431"])
+        }
+    }
+
+    @Test func `a stream outlasts the idle time, and a late handler does not`() async throws {
+        var limits = ServingLimits()
+        (limits.idleSeconds, limits.answerSeconds) = (1, 2)
+        let (late, isLate) = AsyncStream.makeStream(of: Void.self)
+        let handler: HTTPServer.Handler = { request in
+            guard request.path == "/stream" else {
+                try? await Task.sleep(for: .seconds(600))
+                isLate.finish()
+                return .text("late")
+            }
+            return ServedResponse(
+                type: "text/plain",
+                body: .stream { stream in
+                    try await stream.write("a")
+                    for await _ in late {}
+                    try await stream.write("b")
+                })
+        }
+        try await serving(limits, handler) { url in
+            async let streamed = ask(url + "/stream")
+            let answers = [try await ask(url), try await streamed]
+            #expect(answers == ["503", "ab"])
+        }
+    }
+
+    @Test(arguments: [true, false]) func `a stream ends when its client goes, or does not read`(goes: Bool) async throws
+    {
+        var limits = ServingLimits()
+        (limits.streamsMax, limits.idleSeconds) = (1, goes ? 600 : 1)
+        let (ends, ended) = AsyncStream.makeStream(of: Int.self)
+        let handler: HTTPServer.Handler = { _ in
+            ServedResponse(
+                type: "text/plain",
+                body: .stream { stream in
+                    var written = 0
+                    defer { ended.yield(written) }
+                    repeat {
+                        try await stream.write([UInt8](repeating: 0, count: 1 << 16))
+                        written += 1 << 16
+                    } while !goes
+                    try await Task.sleep(for: .seconds(600))
+                })
+        }
+        try await serving(limits, handler) { url in
+            let client = HTTPClient()
+            let answer = try await client.send(HTTPRequest(url: url))
+            if goes {
+                #expect(try await ask(url) == "503")
+                client.shutdown()
+            }
+            let written = await ends.first { _ in true }
+            #expect(written ?? .max < 100 << 20)
+            withExtendedLifetime((client, answer)) {}
+        }
+    }
+}
