@@ -101,6 +101,7 @@ let package = Package(
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
         target("Tasks", in: "Sources/System", []),
+        target("Telemetry", in: "Sources/System", []),
         target("Wire", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
         target("GossipShell", in: "Sources/Node", ["ClusterModel", "Gossip", "Wire", logging]),
         target("ContentStore", in: "Sources/Layers", ["CLinux", "Files", "OCI"]),
@@ -116,7 +117,7 @@ let package = Package(
             "Images", in: "Sources/Layers",
             [
                 "Archive", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP", "OCI", "Ports",
-                "Registry", "Signatures", "Snapshots", "Tasks", "Transfer",
+                "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
             ]),
         target("ImageComparison", in: "Sources/Layers", ["Archive", "OCI", "Registry", "Transfer"]),
         target("CacheExchange", in: "Sources/Layers", ["HTTP", "Images", "OCI", "Ports", "Registry"]),
@@ -132,20 +133,21 @@ let package = Package(
         target("ClientProtocol", in: "Sources/BuildKit", ["LLB", grpcCore, grpcProtobuf, protobuf]),
         target("FileSync", in: "Sources/BuildKit", ["ClientProtocol", "Files", "PathPatterns", protobuf]),
         target("HTTP2", in: "Sources/BuildKit", ["CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
+        target("TraceExport", in: "Sources/BuildKit", ["HTTP", "HTTP2", "Tasks", "Telemetry", grpcCore, logging]),
 
         // One node, floor by floor.
         target(
             "Peers", in: "Sources/Node",
             [
                 "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "GossipShell", "OCI", "Ports", "Sodium", "Solver",
-                "Tasks", "Wire", logging, protobuf,
+                "Tasks", "Telemetry", "Wire", logging, protobuf,
             ]),
         target(
             "Executing", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
                 "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry", "Snapshots", "Solver",
-                "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "History", in: "Sources/Node",
@@ -155,31 +157,37 @@ let package = Package(
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
                 "Git", "Gossip", "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer", "Worker",
+                logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
             [
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
                 "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "OCI", "Peers", "Ports",
-                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire", "Worker", logging,
+                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
+                "Worker", logging,
                 protobuf,
             ]),
-        target("Watching", in: "Sources/Node", ["HTTPServing", "PeerRuntime", "Ports"]),
+        target("Watching", in: "Sources/Node", ["HTTPServing", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
                 "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
+                "Telemetry",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
             "BuildClient", in: "Sources/BuildKit",
-            ["ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", grpcCore, grpcProtobuf, protobuf]),
+            [
+                "ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
+                protobuf,
+            ]),
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "HTTPServing", "PeerRuntime", "Watching",
+                "HTTPServing", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
                 "Provenance", "Registry", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
@@ -232,6 +240,7 @@ let package = Package(
         tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("TasksTests", ["Tasks"]),
+        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
         tests("FilesTests", ["Files"]),
         tests("UVLoopTests", ["UVLoop"]),
         tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),

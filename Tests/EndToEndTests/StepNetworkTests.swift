@@ -56,7 +56,7 @@ extension EndToEnd {
                         namespace: network.namespace(of: name), resolver: resolver,
                         more: [
                             "--addr", "tcp://0.0.0.0:1234", "--insecure", "--allow-insecure-entitlement",
-                            "network.host",
+                            "network.host", "--http", "0.0.0.0:7980",
                         ])
                     try await node.start()
                     nodes.append(node)
@@ -75,7 +75,7 @@ extension EndToEnd {
                 let base = try await BaseImage.make(in: workspace)
                 let allowed = ["web.test:80", "\(web.0):80", "\(web.1):80", "\(own):80"]
                 let nodesPorts = ([own, other, try network.address6(of: "b")] + further.values.sorted())
-                    .flatMap { ["\($0):7946", "\($0):1234"] }
+                    .flatMap { ["\($0):7946", "\($0):1234", "\($0):7980"] }
                 let targets = allowed + nodesPorts + ["127.0.0.1:53", "127.0.0.1:80"]
                 try await eventually("the servers answer", state: { node.log }) {
                     let context = try workspace.context(Self.dockerfile(allowed))

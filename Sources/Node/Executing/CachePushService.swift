@@ -5,6 +5,7 @@ internal import Peers
 package import Ports
 internal import Solver
 internal import SwiftProtobuf
+internal import Telemetry
 
 /// Both sides of "cachePush": a home node has layers written to a cache by a node that holds them.
 package struct CachePushService: Sendable {
@@ -23,7 +24,13 @@ package struct CachePushService: Sendable {
 
     /// Writes for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
-        let request = try request(try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self))
+        let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
+        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+            try await serve(try request(message), on: stream)
+        }
+    }
+
+    private func serve(_ request: CachePush.Request, on stream: any PeerStream) async throws {
         // What came of it is the newest event, and never dropped.
         let (events, continuation) = AsyncStream.makeStream(
             of: Peerbuild_Peer_V1_CachePushEvent.self, bufferingPolicy: .bufferingNewest(Self.eventsMax))
@@ -58,7 +65,9 @@ package struct CachePushService: Sendable {
         of request: CachePush.Request, progress: @escaping OperationContext.Progress
     ) async -> Peerbuild_Peer_V1_CachePushEvent {
         do {
-            let blobs = try await push.run(request, progress: progress)
+            let blobs = try await Span.around("export cache from a holder") {
+                try await push.run(request, progress: progress)
+            }
             return .with {
                 $0.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
                     .with {
@@ -98,6 +107,7 @@ package struct CachePushService: Sendable {
             try await stream.send(
                 Peerbuild_Peer_V1_CachePushRequest.with {
                     $0.build = request.build
+                    $0.traceparent = BuildScope.traceparent
                     $0.home = dialer.selfID.rawValue
                     $0.hasSession_p = request.session != nil
                     $0.type = request.cache.type

@@ -73,7 +73,8 @@ package struct ExecutionParts: Sendable {
         cluster: any PeerDialer, digests: CacheMapShell, jobs: Jobs, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
-        disk = DiskKeeper(settings.disk, at: stores.root, jobs: jobs, logger: logger) { [root = stores.root] in
+        disk = DiskKeeper(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
+            [root = stores.root] in
             DiskKeeper.space(at: root)
         }
         slots = Slots(

@@ -8,6 +8,7 @@ package import Ports
 internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
+internal import Telemetry
 
 /// Runs vertices for other nodes: the serving side of "execute".
 package struct ExecutionService: Sendable {
@@ -34,6 +35,12 @@ package struct ExecutionService: Sendable {
     /// Runs the vertex that a peer sends, or lets the peer join the run of its key here, until the stream ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
+        // Homes of earlier versions name the build only as the group.
+        let build = request.reference.isEmpty ? request.group : request.reference
+        try await BuildScope.joining(build, traceparent: request.traceparent) { try await serve(request, on: stream) }
+    }
+
+    private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
         let session = await session(for: request)
         let link = AskerLink()
         // Without an operation it asks to join the run of the key.
@@ -45,7 +52,7 @@ package struct ExecutionService: Sendable {
             }
             execution.buildPriority = BuildPriority(code: request.priority)
             return try await serve(stream, StepEventQueue(), link) { [execution] in
-                try await executor.execute(execution, $0)
+                try await executor.executeInSpan(execution, $0)
             }
         }
         guard let run = executor.runs.run(of: CacheKey(try PeerMessage.digest(request.key))) else {

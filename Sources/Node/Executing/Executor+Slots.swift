@@ -4,6 +4,7 @@ internal import Peers
 internal import Ports
 internal import Solver
 internal import Synchronization
+internal import Telemetry
 internal import Worker
 
 /// An operation's turn on this node.
@@ -38,7 +39,10 @@ extension Executor {
         _ request: SlotRequest, _ execution: Execution, _ observer: Execution.Observer,
         _ body: @Sendable (StepShare) async throws -> T
     ) async throws -> T? {
-        try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
+        let (asked, wait) = (clock.now, Span.begin("wait for a slot"))
+        return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
+            wait?.end()
+            counters.meters.note { $0.queueWaits.add(clock.now - asked) }
             let report = MemoryReport()
             // In a spare slot it gets more processor time than all slots together, if it can use that much.
             let share = StepShare(processorWeight: isSpare ? slots.count + 1 : 1) { use in

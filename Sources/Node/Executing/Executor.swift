@@ -10,6 +10,7 @@ internal import Peers
 internal import Ports
 internal import Records
 internal import Solver
+internal import Telemetry
 package import Worker
 
 /// Runs vertices on this node: claim, inputs, slot, operation, record.
@@ -55,7 +56,10 @@ package struct Executor: Sendable {
             case .look: effect = course.handle(.looked(records.local(execution.key)))
             case .claim(let rejected):
                 if case .exec = execution.operation.op { steps.warmUp() }
-                switch try await following.acquire(for: execution, rejecting: rejected, observer) {
+                let answer = try await Span.around("claim") {
+                    try await following.acquire(for: execution, rejecting: rejected, observer)
+                }
+                switch answer {
                 case .granted(let claim): return try await runClaimed(execution, claim, observer)
                 case .outcome(let outcome): effect = course.handle(.outcome(outcome))
                 }
@@ -83,13 +87,15 @@ package struct Executor: Sendable {
         let orphans = OrphanedRuns(jobs: jobs, logger: logger)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
-            orphaned: { [step = execution.name] in orphans.keep($0, $1, step: step) })
+            orphaned: { [step = execution.name, scope = BuildScope.current] run, vigil in
+                BuildScope.$current.withValue(scope) { orphans.keep(run, vigil, step: step) }
+            })
         runs.add(run, for: execution.key)
         var shared = execution
         if shared.session != nil { shared.session = run.session }
         // Before it begins: a run without followers is stopped.
         guard let number = run.join(.init(execution, observer)) else { throw CancellationError() }
-        jobs.start(name) { [shared] in await perform(shared, claim, run) }
+        jobs.start(name, for: .current) { [shared] in await perform(shared, claim, run) }
         return try await run.outcome(for: number)
     }
 
@@ -203,7 +209,7 @@ package struct Executor: Sendable {
         }
         var execution = execution
         let lost = try await waiting.arriving(execution) {
-            try await fetchInputs(of: &execution, in: held, observer, tally)
+            try await Span.around("fetch inputs") { try await fetchInputs(of: &execution, in: held, observer, tally) }
         }
         if let lost { return .inputLost(lost) }
         let ready = execution
@@ -215,7 +221,7 @@ package struct Executor: Sendable {
             }
             observer.started()
             let start = clock.now
-            let outputs = try await operate(ready, observer, share)
+            let outputs = try await Span.around("run") { try await operate(ready, observer, share) }
             return (outputs, (clock.now - start).inSeconds)
         }
         _ = held.hold(outputs.compactMap(\.self).flatMap(\.layers).map(\.id))

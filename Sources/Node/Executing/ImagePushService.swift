@@ -6,6 +6,7 @@ internal import Peers
 package import Ports
 internal import Solver
 internal import SwiftProtobuf
+internal import Telemetry
 
 /// Both sides of "export": a home node has a result pushed by the node that holds it.
 package struct ImagePushService: Sendable {
@@ -26,7 +27,13 @@ package struct ImagePushService: Sendable {
 
     /// Exports for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
-        let request = try Self.request(try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self), dialer)
+        let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
+        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+            try await serve(try Self.request(message, dialer), on: stream)
+        }
+    }
+
+    private func serve(_ request: ImagePush.Request, on stream: any PeerStream) async throws {
         let (events, continuation) = AsyncStream.makeStream(
             of: Peerbuild_Peer_V1_ExportEvent.self, bufferingPolicy: .bufferingNewest(Self.eventsMax))
         try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExportEvent?.self) { group in
@@ -66,7 +73,7 @@ package struct ImagePushService: Sendable {
         of request: ImagePush.Request, progress: @escaping OperationContext.Progress
     ) async -> Peerbuild_Peer_V1_ExportEvent {
         do {
-            let outcome = try await export(request, progress)
+            let outcome = try await Span.around("export from a holder") { try await export(request, progress) }
             return .with {
                 $0.done.response = outcome.response
                 PeerMessage.set(outcome.moved, in: &$0.done)
@@ -149,6 +156,7 @@ package struct ImagePushService: Sendable {
     private func message(_ request: ImagePush.Request) -> Peerbuild_Peer_V1_ExportRequest {
         .with {
             $0.build = request.build
+            $0.traceparent = BuildScope.traceparent
             $0.home = dialer.selfID.rawValue
             $0.hasSession_p = request.session != nil
             $0.attributes = request.attributes

@@ -1,6 +1,7 @@
 internal import Logging
 internal import Peers
 internal import Tasks
+internal import Telemetry
 
 /// Keeps steps running whose home was lost: their build may come back by another node, and then joins them.
 ///
@@ -19,7 +20,7 @@ struct OrphanedRuns: Sendable {
         logger.info(
             "the home node of a step is gone; the step goes on for a while, as its build may come back",
             metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
-        jobs.start { [graceTime, logger] in
+        jobs.start(for: .current) { [graceTime, logger] in
             _ = try? await withTimeLimit(graceTime) { await run.waitUntilEnded() }
             guard run.giveUp(vigil), !Task.isCancelled else { return }
             logger.warning(

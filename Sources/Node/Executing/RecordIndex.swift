@@ -8,6 +8,7 @@ package import Records
 internal import Snapshots
 package import Solver
 internal import Synchronization
+package import Telemetry
 
 /// Finds the record of a cache key: in this node's store, else with a peer whose digest has the key.
 ///
@@ -21,6 +22,8 @@ package final class RecordIndex: Sendable {
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
     private let counters: RuntimeCounters
+    /// The node's.
+    package var meters: Meters { counters.meters }
     private let logger: Logger
     private let leases = Mutex(LeaseTable())
     private let uses = Mutex(UseLog())
@@ -130,6 +133,7 @@ package final class RecordIndex: Sendable {
     package func find(_ key: CacheKey) async -> FoundRecord? {
         if let record = local(key) {
             noteUse(of: key)
+            meters.note { $0.foundHere += 1 }
             return record
         }
         var search = RecordSearch()
@@ -138,8 +142,12 @@ package final class RecordIndex: Sendable {
             switch effect {
             case .ask(let peers): effect = search.handle(.answered(await ask(peers, for: key)))
             case .confirm(let peer): effect = search.handle(.confirmed(await confirm(key, at: peer)))
-            case .found(let record): return record
-            case .missed: return nil
+            case .found(let record):
+                meters.note { $0.foundAtPeer += 1 }
+                return record
+            case .missed:
+                meters.note { $0.missed += 1 }
+                return nil
             }
         }
     }

@@ -6,6 +6,7 @@ internal import OCI
 package import Peers
 internal import Solver
 internal import SwiftProtobuf
+internal import Telemetry
 
 /// Runs a vertex on a peer: the asking side of "execute".
 package struct RemoteExecution: Sendable {
@@ -47,6 +48,8 @@ package struct RemoteExecution: Sendable {
         _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ observer: Execution.Observer,
         joined: @Sendable () -> Void = {}
     ) async throws -> Execution.Outcome? {
+        var request = request
+        (request.traceparent, request.reference) = (BuildScope.traceparent, BuildScope.current?.build ?? "")
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
             defer { parting.end(stream) }

@@ -1,8 +1,11 @@
 package import Ports
 internal import Synchronization
+package import Telemetry
 
 /// Counts of a node since its start.
 package final class RuntimeCounters: Sendable {
+    /// The counts that only metrics show.
+    package let meters = Meters()
     private let values = Mutex(NodeCounters())
 
     /// Counts on; a counter that is full begins at 0 again.

@@ -62,7 +62,7 @@ package final class HistoryStore: Sendable {
                     entries[entry.reference] = entry
                     continue
                 }
-                logger.warning("a build record is not whole and is dropped", metadata: ["ref": "\(entry.reference)"])
+                logger.warning("a build record is not whole and is dropped", metadata: ["build": "\(entry.reference)"])
             } catch {
                 logger.warning("a build record cannot be read and is dropped", metadata: ["error": "\(path): \(error)"])
             }

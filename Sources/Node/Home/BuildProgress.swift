@@ -5,6 +5,7 @@ internal import OCI
 internal import Ports
 internal import Solver
 internal import Synchronization
+internal import Telemetry
 
 /// The state of a build's vertices as clients and reports see it.
 final class BuildProgress: Sendable {
@@ -47,7 +48,7 @@ final class BuildProgress: Sendable {
         }
         begin(digest)
         do {
-            let value = try await body(digest)
+            let value = try await Span.around(name, ["vertex": "\(digest)"]) { try await body(digest) }
             complete(digest, isCached: false)
             return value
         } catch {

@@ -183,7 +183,7 @@ struct Dispatcher: Sendable {
         do {
             let outcome =
                 node == dialer.selfID
-                ? try await executor.execute(execution, observer(of: work))
+                ? try await executor.executeInSpan(execution, observer(of: work))
                 : try await RemoteExecution(dialer: dialer, parting: executor.parting)
                     .execute(execution, on: node, observer(of: work))
             return await finish(work, outcome, on: node)

@@ -1,8 +1,10 @@
 internal import DockerfileFrontend
+internal import Executing
 internal import Peers
 package import Ports
 internal import Provenance
 internal import Synchronization
+internal import Telemetry
 
 /// The builds of this node's clients: those that run, and reports of the last ones that are over.
 package final class OwnBuilds: BuildBackend {
@@ -88,6 +90,11 @@ package final class OwnBuilds: BuildBackend {
         state.withLock { $0.running[build.request.reference] = nil }
         guard !build.request.isInternal else { return }
         let report = report(of: build)
+        let cached = build.progress.view(reference: report.reference, home: name).cached
+        home.solver.records.meters.note { meters in
+            meters.savedByCache += UInt64(cached)
+            meters.savedBySharing += UInt64(report.vertices.count { $0.outcome == .merged })
+        }
         state.withLock { state in
             state.reports.append(report)
             if state.reports.count > Self.reportsMax { state.reports.removeFirst() }

@@ -7,6 +7,7 @@ internal import OCI
 internal import Peers
 internal import Ports
 internal import Solver
+internal import Telemetry
 
 /// Caches outside the cluster, as the solver wants them looked at and read.
 extension SolverShell {
@@ -21,6 +22,8 @@ extension SolverShell {
     func record(of key: CacheKey) async -> FoundRecord? { await records.find(key) }
 
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
+        let span = beginSpan("cache request: ", of: id)
+        defer { span?.end() }
         if let record = await records.find(key) { return handle(.lookedUp(id, key: key, record: record)) }
         // A build that names no cache does not wait until those of another build are read.
         let owners = owners(of: id)
@@ -48,6 +51,8 @@ extension SolverShell {
     /// Brings the result here that one of the builds' caches has.
     func load(_ id: VertexID, _ key: CacheKey) async {
         guard let vertex = solver.vertex(id) else { return }
+        let span = beginSpan("load cache: ", of: id)
+        defer { span?.end() }
         let feed = feed(of: id)
         let progress: OperationContext.Progress = { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) }
         let place = Promise<String>()

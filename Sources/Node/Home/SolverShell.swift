@@ -9,6 +9,7 @@ package import Ports
 internal import Provenance
 internal import Snapshots
 internal import Solver
+internal import Telemetry
 
 /// Drives the solver of a home node: carries its effects out and tells it what came of them.
 package actor SolverShell {
@@ -26,6 +27,8 @@ package actor SolverShell {
         /// Where its steps ran before, so that others run them now.
         var firstRuns = StepPlaces()
         var terms = BuildTerms()
+        /// Names it in the log and in its trace.
+        var scope = BuildScope.current
     }
 
     private(set) var solver = Solver()
@@ -66,7 +69,7 @@ package actor SolverShell {
 
     func begin(_ build: BuildID, _ client: Client) {
         clients[build] = client
-        for imports in client.imports { jobs.start { await imports.read() } }
+        for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
         guard !isKeepingResults else { return }
         isKeepingResults = true
         jobs.start { await self.keepResults() }
@@ -76,7 +79,7 @@ package actor SolverShell {
     func add(_ imports: CacheImports, to build: BuildID) {
         guard clients[build] != nil else { return imports.close() }
         clients[build]?.imports.append(imports)
-        jobs.start { await imports.read() }
+        jobs.start(for: clients[build]?.scope) { await imports.read() }
     }
 
     /// Layers of this node that its builds still come for.
@@ -223,7 +226,7 @@ package actor SolverShell {
         case .cancel(let id): jobs.cancel(Self.name(of: id))
         case .alias(let alias, let canonicalKey, let result):
             guard result.holders.contains(dialer.selfID) else { break }
-            jobs.start { [records, logger] in
+            jobs.start(for: .current) { [records, logger] in
                 do {
                     try await records.add(alias: alias, to: canonicalKey)
                 } catch {
@@ -253,7 +256,7 @@ package actor SolverShell {
     }
 
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
-        jobs.start(Self.name(of: id)) { await work(self) }
+        jobs.start(Self.name(of: id), for: owners(of: id).first?.1.scope) { await work(self) }
     }
 
     private func completed(_ id: VertexID, _ outcome: VertexOutcome, _ ancestors: [VertexID]) {
@@ -264,6 +267,7 @@ package actor SolverShell {
         feed.complete(isCached: isCached)
         // A source that came with its result never went through placement.
         let isLoaded = solver.vertex(id)?.isReadAtHome == true
+        if case .executed = outcome, !isLoaded { countSharing(of: id) }
         feed.changeReport { report in
             switch outcome {
             case .executed(let node):
@@ -299,6 +303,8 @@ package actor SolverShell {
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
         let feed = feed(of: id)
         feed.begin()
+        let span = beginSpan("cache request: ", of: id)
+        defer { span?.end() }
         let held = HeldLayers(contents.snapshots)
         defer { held.release() }
         do {
@@ -384,12 +390,4 @@ package actor SolverShell {
         case .inputLost(let index): handle(.inputLost(id, input: index))
         }
     }
-}
-
-/// A build's failure with the vertex that caused it.
-struct SolveFailure: Error, CustomStringConvertible {
-    var vertex: Digest
-    var failure: VertexFailure
-
-    var description: String { failure.message }
 }

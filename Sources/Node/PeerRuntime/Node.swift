@@ -84,7 +84,7 @@ package final class Node: Sendable {
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
-            logger: logger)
+            spans: settings.spans, logger: logger)
         machine = MachineSampler(root: root.path)
         addressNews = Mutex(AddressNews(peers.toldAddresses))
         await listen()

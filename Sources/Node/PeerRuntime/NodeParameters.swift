@@ -9,6 +9,7 @@ package import OCI
 package import Ports
 package import Registry
 package import Sodium
+package import Telemetry
 package import Worker
 
 /// Everything that a node is told at its start, checked.
@@ -77,7 +78,10 @@ package struct NodeParameters: Sendable {
     package var clientAddresses: [PeerAddress]
     /// Where the node serves its page and metrics, with the real port; nil if it does not.
     package var httpAddress: PeerAddress?
+    /// Whether that port speaks TLS.
     package var httpHasTLS = false
+    /// Takes the node's spans; nil without a collector.
+    package var spans: SpanQueue?
     package var version: String
     /// Unix time in seconds at the start, and a seed for randomness: taken by the wiring, not here.
     package var startSeconds: UInt32

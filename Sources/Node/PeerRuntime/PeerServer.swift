@@ -13,6 +13,7 @@ internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
+internal import Telemetry
 
 /// Serves the streams that peers open.
 struct PeerServer: Sendable {
@@ -37,11 +38,13 @@ struct PeerServer: Sendable {
     let copies: ContextCopies
     let history: HistoryServer
     let logger: Logger
+    /// A call that is for a build names it, and finds the queue of spans here.
+    private let scope: BuildScope
     private let calls = PeerCallLog()
 
     init(
         stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: HomeParts, history: HistoryServer,
-        drain: NodeDrain, logger: Logger
+        drain: NodeDrain, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
@@ -54,6 +57,7 @@ struct PeerServer: Sendable {
         (exports, sessions, contents) = (home.exports, home.sessions, home.contents)
         copies = home.copies
         self.history = history
+        scope = BuildScope(build: "", spans: spans)
         self.logger = logger
     }
 
@@ -66,7 +70,9 @@ struct PeerServer: Sendable {
             return
         }
         do {
-            try await drains.own.work.during(service, on: stream) { try await serve(service, from: peer, stream) }
+            try await BuildScope.$current.withValue(scope) {
+                try await drains.own.work.during(service, on: stream) { try await serve(service, from: peer, stream) }
+            }
         } catch {
             calls.note(
                 .failure(service, peer), logger, .debug, "a call of a peer failed",

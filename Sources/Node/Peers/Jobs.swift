@@ -1,4 +1,5 @@
 internal import Synchronization
+package import Telemetry
 
 /// The tasks of a node, each under a key: the one place that starts unstructured tasks.
 ///
@@ -17,13 +18,17 @@ package final class Jobs: Sendable {
     package init() {}
 
     /// Starts `work`; after `stop` it does nothing.
-    package func start(_ name: String? = nil, _ work: @escaping @Sendable () async -> Void) {
+    ///
+    /// The work belongs to no build unless `scope` names one: it may outlive its caller's build, or serve many.
+    package func start(
+        _ name: String? = nil, for scope: BuildScope? = nil, _ work: @escaping @Sendable () async -> Void
+    ) {
         state.withLock { state in
             guard !state.isStopped else { return }
             state.count += 1
             let number = state.count
             let task = Task { [weak self] in
-                await work()
+                await BuildScope.$current.withValue(scope) { await work() }
                 self?.ended(number, name)
             }
             state.all[number] = task

@@ -8,14 +8,20 @@ package struct Routes: Sendable {
     package static let openPaths: Set<String> = ["/livez", "/readyz"]
 
     private let node: Node
+    private let metrics: NodeMetrics
 
-    package init(node: Node) { self.node = node }
+    /// Nothing runs until somebody asks.
+    package init(node: Node) {
+        self.node = node
+        metrics = NodeMetrics(node)
+    }
 
     /// The response to a request that the server has let in.
     package func answer(_ request: ServedRequest) async -> ServedResponse {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz": return node.door.refusal == nil ? .text("ok") : .text("draining", status: 503)
+        case "/metrics": return await metrics.response()
         default: return .text("this node has nothing at this path", status: 404)
         }
     }

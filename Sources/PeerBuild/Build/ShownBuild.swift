@@ -1,5 +1,6 @@
 internal import BuildClient
 internal import Foundation
+internal import TraceExport
 
 /// Runs a build for a command: finds its node, shows the progress, and cancels it when the user wants to leave.
 struct ShownBuild {
@@ -13,8 +14,10 @@ struct ShownBuild {
     func run(_ request: BuildRequest) async throws -> BuildRun.Outcome {
         let embedded = detaches ? nil : try await embeddedNode()
         let (addresses, tls) = (try addresses(embedded), node.tls)
+        let (trace, exporter) = Tracing.ofClient(environment)
         let result = await showing(then: { await embedded?.stop() }) { [detaches] display in
             var request = request
+            request.trace = trace
             if detaches {
                 request.detachment = Detachment { reference in
                     await display.finish()
@@ -29,6 +32,7 @@ struct ShownBuild {
                 await display.show($0)
             }
         }
+        await exporter?.flush()
         return try result.get()
     }
 

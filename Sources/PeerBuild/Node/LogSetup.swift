@@ -1,12 +1,14 @@
 internal import Foundation
 internal import Logging
+internal import Telemetry
 
 /// The log of a node: standard error, as text or one JSON object a line.
 enum LogSetup {
     static func logger(level: LogLevel, format: LogFormat) -> Logger {
         var logger = Logger(label: "peerbuild") { label in
             switch format {
-            case .text: StreamLogHandler.standardError(label: label)
+            case .text:
+                StreamLogHandler.standardError(label: label, metadataProvider: Logger.MetadataProvider { build })
             case .json: JSONLogHandler()
             }
         }
@@ -19,6 +21,14 @@ enum LogSetup {
             case .error: .error
             }
         return logger
+    }
+
+    /// Names the build that the task works for, and its trace if that is recorded.
+    fileprivate static var build: Logger.Metadata {
+        guard let scope = BuildScope.current, !scope.build.isEmpty else { return [:] }
+        var metadata: Logger.Metadata = ["build": .string(scope.build)]
+        if scope.spans != nil, let span = scope.span, span.isSampled { metadata["trace_id"] = .string(span.traceID) }
+        return metadata
     }
 }
 
@@ -33,7 +43,7 @@ private struct JSONLogHandler: LogHandler {
     }
 
     func log(event: LogEvent) {
-        var fields = metadata.merging(event.metadata ?? [:]) { $1 }.mapValues { "\($0)" }
+        var fields = metadata.merging(LogSetup.build) { $1 }.merging(event.metadata ?? [:]) { $1 }.mapValues { "\($0)" }
         fields["time"] = Date().formatted(.iso8601)
         fields["level"] = event.level.rawValue
         fields["msg"] = "\(event.message)"

@@ -42,10 +42,12 @@ extension NodeCommand {
 final class RunningNode: Sendable {
     let node: Node
     let server: APIServer
+    private let tracing: Tracing?
     private let work: Task<Void, any Error>
     private let serving: Task<Void, any Error>
 
-    private init(node: Node, server: APIServer) {
+    private init(node: Node, server: APIServer, tracing: Tracing?) {
+        self.tracing = tracing
         self.node = node
         self.server = server
         work = Task { try await node.run() }
@@ -57,12 +59,15 @@ final class RunningNode: Sendable {
     ) async throws -> RunningNode {
         var parameters = parameters
         parameters.treeSender = ClientTreeSender()
+        let tracing = Tracing.ofNode(parameters.name, logger: logger)
+        parameters.spans = tracing?.spans
         let node = try await Node(parameters, logger: logger)
         do {
             let server = try APIServer(
                 addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
-                running: node.history, door: node.door, logger: logger)
-            let running = RunningNode(node: node, server: server)
+                running: node.history, door: node.door,
+                telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans), logger: logger)
+            let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")
             if !parameters.hasClusterKey {
@@ -115,6 +120,7 @@ final class RunningNode: Sendable {
         work.cancel()
         _ = await work.result
         _ = await serving.result
+        await tracing?.stop()
     }
 }
 

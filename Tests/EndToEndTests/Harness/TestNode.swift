@@ -9,6 +9,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     let address: String
     private let workspace: Workspace
     private let arguments: [String]
+    private let environment: [String: String]
     /// The node's process; replaced by `start`.
     private(set) var process: Command?
 
@@ -31,8 +32,10 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     /// `resolver` a file that it sees as its resolv.conf.
     init(
         _ name: String, in workspace: Workspace, bind: String = "127.0.0.1:0", join: [String] = [], keyFile: String?,
-        namespace: String? = nil, slots: Int = 2, root: String? = nil, resolver: String? = nil, more: [String] = []
+        namespace: String? = nil, slots: Int = 2, root: String? = nil, resolver: String? = nil, more: [String] = [],
+        environment: [String: String] = [:]
     ) throws {
+        self.environment = environment
         self.name = name
         self.workspace = workspace
         self.root = root ?? workspace.path + "/" + name
@@ -67,7 +70,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     }
 
     /// Starts the process.
-    func launch() throws { process = try workspace.start(arguments, as: name) }
+    func launch() throws { process = try workspace.start(arguments, environment: environment, as: name) }
 
     func send(_ signal: Int32) { process?.send(signal) }
 

@@ -30,6 +30,8 @@ package struct BuildRequest: Sendable {
     package var isInternal = false
     /// Set when the user does not wait for the build.
     package var detachment: Detachment?
+    /// The client's span, below which the nodes put theirs.
+    package var trace: ClientTrace?
 
     package init() {}
 

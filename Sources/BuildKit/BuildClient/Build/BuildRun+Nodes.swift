@@ -25,7 +25,14 @@ extension BuildRun {
         let reference = randomID()
         do {
             return try await inTurns(at: addresses, tls: tls, lost: lost) { connection in
-                try await BuildRun(request, on: connection, reference: reference).run(report)
+                do {
+                    let outcome = try await BuildRun(request, on: connection, reference: reference).run(report)
+                    await request.trace?.end(nil, at: connection)
+                    return outcome
+                } catch {
+                    await request.trace?.end(error, at: connection)
+                    throw error
+                }
             }
         } catch var failure as BuildFailure where failure.isConnectionLost {
             failure.message +=

@@ -132,7 +132,9 @@ package struct BuildRun: Sendable {
         if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements.map(Self.rule) }
         message.cache.exports = request.cacheExports.map(Self.entry)
         message.cache.imports = request.cacheImports.map(Self.entry)
-        return try await connection.control.solve(message, options: NodeConnection.options).exporterResponse
+        return try await connection.control.solve(
+            message, metadata: request.trace?.metadata ?? [:], options: NodeConnection.options
+        ).exporterResponse
     }
 
     private static func rule(_ replacement: BuildRequest.SourceReplacement) -> Moby_Buildkit_V1_Sourcepolicy_Rule {

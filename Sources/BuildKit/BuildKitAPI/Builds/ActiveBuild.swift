@@ -2,6 +2,7 @@ internal import GRPCCore
 internal import LLB
 internal import Ports
 internal import Synchronization
+internal import Telemetry
 
 /// One build between its `Solve` and the end of its status: what the calls of its client share.
 final class ActiveBuild: Sendable {
@@ -12,6 +13,8 @@ final class ActiveBuild: Sendable {
     let inputs: [String: Pb_Definition]
     /// Whether an exporter waits for the result.
     let hasExporters: Bool
+    /// That of its `Solve`, which the other calls of its client take up.
+    let scope = BuildScope.current
 
     private struct State {
         var references: [String: BuildReference] = [:]

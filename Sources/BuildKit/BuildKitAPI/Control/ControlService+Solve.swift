@@ -1,7 +1,6 @@
 internal import ClientProtocol
 internal import GRPCCore
 internal import LLB
-internal import Logging
 internal import Ports
 internal import SwiftProtobuf
 
@@ -10,8 +9,14 @@ extension ControlService {
     func solve(
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
-        let request = request.message
-        guard !request.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
+        guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
+        return try await watch.around(request, context) { steps in try await solve(request.message, context, &steps) }
+    }
+
+    /// Leaves the counts of the build's steps in `steps`, however it ends.
+    private func solve(
+        _ request: Moby_Buildkit_V1_SolveRequest, _ context: ServerContext, _ steps: inout StepCounts?
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         let build = ActiveBuild(
             reference: request.ref, session: request.session, inputs: request.frontendInputs,
             hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
@@ -22,13 +27,12 @@ extension ControlService {
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
                 try await build.unlessCancelled { try await solve(request, as: build) }
             }
-            await build.recording?.finish(nil)
+            steps = await build.recording?.finish(nil)
             finish(build, with: CancellationError())
             return ServerResponse(message: .with { $0.exporterResponse = response })
         } catch {
-            logger.debug("build failed", metadata: ["ref": "\(request.ref)", "error": "\(error)"])
             // Not in the part that ends with the client: a cancelled build has a record too.
-            await build.recording?.finish(error, isInterrupted: shutdown.hasBegun && !build.isCancelled)
+            steps = await build.recording?.finish(error, isInterrupted: shutdown.hasBegun && !build.isCancelled)
             finish(build, with: error)
             throw BuildFailure.rpcError(for: error)
         }

@@ -14,6 +14,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     let builds: BuildRegistry
     let sessions: SessionRegistry
     let shutdown: ServerShutdown
+    let watch: BuildWatch
     let logger: Logger
 
     func listWorkers(

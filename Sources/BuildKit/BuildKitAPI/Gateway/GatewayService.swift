@@ -4,6 +4,7 @@ internal import GRPCCore
 internal import LLB
 internal import Ports
 internal import SwiftProtobuf
+internal import Telemetry
 
 /// `moby.buildkit.v1.frontend.LLBBridge`: what a client does inside a build that it leads itself.
 struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
@@ -107,7 +108,9 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     ) async throws -> ServerResponse<Response> {
         let build = try await build(of: request.metadata, context)
         let message = try await BuildFailure.translated {
-            try await cancelledByClient(context, shutdown) { try await body(build, try await build.handle) }
+            try await cancelledByClient(context, shutdown) {
+                try await BuildScope.$current.withValue(build.scope) { try await body(build, try await build.handle) }
+            }
         }
         return ServerResponse(message: message)
     }

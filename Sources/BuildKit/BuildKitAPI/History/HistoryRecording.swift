@@ -7,6 +7,7 @@ internal import Ports
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
+internal import Telemetry
 
 /// Makes the record of one build: what was asked, what came of it, and what happened meanwhile.
 ///
@@ -73,7 +74,11 @@ final class HistoryRecording: Sendable {
     func note(_ result: BuildResult) { self.result.withLock { $0 = result } }
 
     /// Stores the record of the build, which has ended; `error` is why it failed.
-    func finish(_ error: (any Error)?, isInterrupted: Bool = false) async {
+    ///
+    /// - Returns: the counts of its steps; nil if its events did not come.
+    func finish(_ error: (any Error)?, isInterrupted: Bool = false) async -> StepCounts? {
+        let span = Span.begin("create history record")
+        defer { span?.end() }
         let completed = UnixTime.now()
         var draft = Draft(record: started)
         draft.record.completedAt = StatusMessage.timestamp(completed)
@@ -95,12 +100,14 @@ final class HistoryRecording: Sendable {
             entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
             try await history.finish(entry)
         } catch { warn("the build", error) }
+        return draft.steps
     }
 
     /// A record with the blobs that it refers to, each once.
     private struct Draft: Sendable {
         var record: Moby_Buildkit_V1_BuildHistoryRecord
         var blobs: [HistoryBlob] = []
+        var steps: StepCounts?
 
         mutating func add(_ blob: HistoryBlob) {
             if !blobs.contains(blob) { blobs.append(blob) }
@@ -118,7 +125,7 @@ final class HistoryRecording: Sendable {
 
     private func warn(_ what: String, _ error: any Error) {
         logger.warning(
-            "the history lacks \(what)", metadata: ["ref": "\(started.ref)", "error": "\(error)"])
+            "the history lacks \(what)", metadata: ["error": "\(error)"])
     }
 
     /// Adds a part to the record, or nothing of it.
@@ -159,6 +166,7 @@ final class HistoryRecording: Sendable {
         try Task.checkCancellation()
         try log.write(try StatusLog.encoded(batch + open.cancelled(at: completed)))
         draft.record.logs = draft.add(try log.commit(), StatusLog.mediaType)
+        draft.steps = counts
         draft.record.numTotalSteps = Int32(clamping: counts.total)
         draft.record.numCachedSteps = Int32(clamping: counts.cached)
         draft.record.numCompletedSteps = Int32(clamping: counts.completed)

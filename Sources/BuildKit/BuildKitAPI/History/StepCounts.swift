@@ -10,6 +10,8 @@ struct StepCounts {
 
     private var steps: [Digest: Step] = [:]
     private(set) var warnings = 0
+    /// The last step that failed by itself; those before it may have been without consequence, such as the import of a cache.
+    private(set) var failed: VertexProgress?
 
     var total: Int { steps.count }
     var cached: Int { steps.values.count { $0.isCached } }
@@ -22,6 +24,7 @@ struct StepCounts {
             step.isCached = step.isCached || vertex.isCached
             step.isCompleted = step.isCompleted || vertex.completed != nil
             steps[vertex.digest] = step
+            if !vertex.error.isEmpty, vertex.error != "context canceled" { failed = vertex }
         case .warning: warnings += 1
         case .status, .log: break
         }

@@ -33,7 +33,7 @@ package final class APIServer: Sendable {
     package init(
         addresses: [APIAddress], tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        door: ClientDoor = ClientDoor(), logger: Logger
+        door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(), logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []
@@ -51,16 +51,18 @@ package final class APIServer: Sendable {
         let builds = BuildRegistry()
         let sessions = SessionRegistry()
         let shutdown = ServerShutdown()
-        let services: [any RegistrableRPCService] = [
+        var services: [any RegistrableRPCService] = [
             ControlService(
                 backend: backend, cache: cache, history: history, builds: builds, sessions: sessions,
-                shutdown: shutdown, logger: logger),
+                shutdown: shutdown, watch: BuildWatch(telemetry: telemetry, cluster: cluster, logger: logger),
+                logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(door: door),
             ClusterService(cluster: cluster),
             BuildsService(history: history, running: running ?? builds, shutdown: shutdown),
         ]
+        if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         running?.include(builds)
         self.builds = builds
         self.shutdown = shutdown

@@ -13,6 +13,8 @@ final class HTTP2Connection: @unchecked Sendable {
     private let lock = ConnectionLock()
     let arriving: AsyncStream<IncomingCall>.Continuation
     var session: HTTP2Session?
+    /// The client in words for the log, where a socket or a certificate tells more than an address.
+    var caller: String?
     var states: [Int32: CallState] = [:]
     /// What is to be done once the lock is free.
     var afterwards: [@Sendable () -> Void] = []

@@ -132,6 +132,15 @@ extension Socket {
         }
         return "\(storage.ss_family == AF_INET6 ? "ipv6" : "ipv4"):\(text(host)):\(text(port))"
     }
+
+    /// The user and the process at the other end of a Unix socket; nil for TCP.
+    var peerProcess: String? {
+        // `struct ucred`: process, user, group.
+        var ids = [UInt32](repeating: .max, count: 3)
+        var length = socklen_t(3 * MemoryLayout<UInt32>.size)
+        guard getsockopt(descriptor, SOL_SOCKET, SO_PEERCRED, &ids, &length) == 0, ids[1] != .max else { return nil }
+        return "uid:\(ids[1]),pid:\(ids[0])"
+    }
 }
 
 /// A name that stands for no address, in the resolver's words.

@@ -56,6 +56,17 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
         guard locked({ speaksHTTP2 }) else { throw TLSError(reason: "the other side does not speak HTTP/2 (ALPN h2)") }
     }
 
+    /// The common name in the other side's certificate, after the handshake.
+    var peerCommonName: String? {
+        locked {
+            guard let certificate = SSL_get0_peer_certificate(ssl) else { return nil }
+            var name = [CChar](repeating: 0, count: 256)
+            let count = X509_NAME_get_text_by_NID(X509_get_subject_name(certificate), NID_commonName, &name, 256)
+            guard count > 0 else { return nil }
+            return String(decoding: name.prefix(Int(count)).map(UInt8.init(bitPattern:)), as: UTF8.self)
+        }
+    }
+
     private var speaksHTTP2: Bool {
         var name: UnsafePointer<UInt8>?
         var count: UInt32 = 0

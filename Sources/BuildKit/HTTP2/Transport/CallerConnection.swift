@@ -7,6 +7,9 @@ package struct CallerConnection: ServerContext.TransportSpecific {
     /// Equal for all calls of one connection, and no other connection's while this value lives.
     package var id: ObjectIdentifier { ObjectIdentifier(connection) }
 
+    /// The user and process behind a Unix socket, or the name in the certificate and the address; nil for plain TCP.
+    package var caller: String? { connection.locked { connection.caller } }
+
     /// Whether more calls may come.
     package var isOpen: Bool { connection.locked { connection.closing == nil } }
 

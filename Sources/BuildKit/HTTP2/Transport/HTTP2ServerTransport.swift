@@ -92,6 +92,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         defer { socket.close() }
         socket.noticeLostPeers()
         let connection = HTTP2Connection(.server, limits: limits)
+        connection.locked { connection.caller = socket.peerProcess }
         guard add(connection) else { return }
         defer { remove(connection) }
         await withDiscardingTaskGroup { group in
@@ -101,7 +102,10 @@ package final class HTTP2ServerTransport: ServerTransport {
                 let agreed: Void? = try? await withTimeLimit(HTTP2Limits.openingPatience) {
                     try await channel.shakeHands()
                 }
-                if agreed != nil { await connection.run(over: channel) } else { connection.close(.handshakeFailed) }
+                guard agreed != nil else { return connection.close(.handshakeFailed) }
+                let caller = channel.peerCommonName.map { "CN=\($0),\(socket.peerName)" }
+                connection.locked { connection.caller = caller }
+                await connection.run(over: channel)
             }
             await serve(connection, peer: socket.peerName, handler)
         }

@@ -5,6 +5,7 @@ internal import OCI
 package import Ports
 package import Registry
 internal import Snapshots
+internal import Telemetry
 
 /// Makes images of results, on the node that holds their layers (exporters `image`, `oci` and `docker`).
 ///
@@ -92,7 +93,9 @@ package struct ImageExporter: Sendable {
         let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
         let diffIDs = base?.rootfs.diffIDs ?? []
-        let layers = try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
+        let layers = try await Span.around("export layers") {
+            try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
+        }
         progress("exporting layers", "", 0, 0, true)
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },

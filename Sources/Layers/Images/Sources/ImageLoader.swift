@@ -6,6 +6,7 @@ package import Ports
 internal import Registry
 package import Snapshots
 internal import Tasks
+internal import Telemetry
 
 /// Tries to make a blob appear in the content store from elsewhere, such as a peer; true when it is there now.
 package typealias BlobFetcher = @Sendable (Descriptor) async throws -> Bool
@@ -233,6 +234,8 @@ package struct ImageLoader: Sendable {
     ) async throws -> LayerDescriptor {
         let id = "extracting \(blob.digest)"
         progress(id, "extracting", 0, 0, false)
+        let span = Span.begin("extract", ["digest": "\(blob.digest)"])
+        defer { span?.end() }
         let reader = try content.reader(of: blob.digest)
         var layer: LayerDescriptor
         do {

@@ -4,6 +4,7 @@ internal import Foundation
 package import OCI
 package import Ports
 package import Registry
+internal import Telemetry
 
 /// Images of registries (`docker-image://`): what a reference is, and its tree.
 package final class ImageSource: Sendable {
@@ -33,7 +34,9 @@ package final class ImageSource: Sendable {
         _ reference: Reference, platform: Platform, mode: ImageResolveMode = .standard,
         credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
     ) async throws -> ResolvedImage {
-        try await Self.explaining(reference) {
+        let span = Span.begin("resolving \(reference)")
+        defer { span?.end() }
+        return try await Self.explaining(reference) {
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider)

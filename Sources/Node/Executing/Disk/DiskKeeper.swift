@@ -5,6 +5,7 @@ internal import Logging
 internal import Peers
 package import Ports
 internal import Tasks
+internal import Telemetry
 
 /// Keeps a node's disk within its limits: before work needs room, while it runs, after it, and as things grow old.
 ///
@@ -63,6 +64,7 @@ package actor DiskKeeper {
     private let path: String
     private let jobs: Jobs
     private let logger: Logger
+    private let meters: Meters
     /// The file system's bytes; nil when it cannot be asked.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
     private(set) var account: Account?
@@ -76,13 +78,14 @@ package actor DiskKeeper {
 
     /// Does nothing before `start`; `path` is what messages call the disk that `disk` measures.
     init(
-        _ limits: DiskLimits, at path: String, jobs: Jobs, logger: Logger,
+        _ limits: DiskLimits, at path: String, jobs: Jobs, logger: Logger, meters: Meters = Meters(),
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
     ) {
         self.limits = limits
         self.path = path
         self.jobs = jobs
         self.logger = logger
+        self.meters = meters
         self.disk = disk
     }
 
@@ -200,6 +203,7 @@ package actor DiskKeeper {
             }
         }
         gauge.collected(since: began, at: Self.now, hasRoom: hasRoom)
+        meters.note { $0.collections.add(.nanoseconds(Self.now - began)) }
         isCollecting = false
         // Who asked for room meanwhile looks again whether it is there.
         wanted = Wish()
@@ -227,6 +231,7 @@ package actor DiskKeeper {
             if hasRoom || !canMake || plan.removals.isEmpty { break }
         }
         if things > 0 {
+            meters.note { $0.collectedBytes += UInt64(clamping: freed) }
             logger.notice("unused cache was removed", metadata: ["things": "\(things)", "bytesFreed": "\(freed)"])
         }
         if !hasRoom { warn() }

@@ -5,6 +5,7 @@ internal import LLB
 internal import OCI
 internal import Ports
 internal import SwiftProtobuf
+internal import Telemetry
 
 /// Gives results the SBOMs that their build asks for, each made by a step of the build.
 struct SBOMScan: Sendable {
@@ -20,6 +21,8 @@ struct SBOMScan: Sendable {
         guard let request = try Self.request(attributes), !Self.hasSBOM(result) else { return result }
         let trees = try Self.trees(of: result)
         guard !trees.isEmpty else { return result }
+        let span = Span.begin("create sbom attestation")
+        defer { span?.end() }
         let scanner = try await scanner(request, resolveMode: attributes["image-resolve-mode"] ?? "default")
         var result = result
         for (id, reference) in trees {

@@ -9,6 +9,7 @@ package import Snapshots
 internal import Solver
 internal import Synchronization
 internal import Tasks
+internal import Telemetry
 
 /// Copies of clients' directories on other nodes: a build whose home has died goes on elsewhere, and its client sends only
 /// what has changed since.
@@ -63,7 +64,7 @@ package final class ContextCopies: Sendable {
     /// Has another node take a copy of a directory's tree if the client is still there after a while; nobody waits for it.
     func give(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
         guard layer.bytes <= Self.copiedBytesMax else { return }
-        jobs.start { [self] in
+        jobs.start(for: .current) { [self] in
             let hasLeft: Bool? = try? await withTimeLimit(Self.givingDelay) {
                 await session.waitUntilClosed()
                 return true

@@ -7,6 +7,7 @@ internal import OCI
 internal import Ports
 internal import Provenance
 internal import Solver
+internal import Telemetry
 
 /// Writes down how the results of a build came to be.
 struct ProvenanceWriter: Sendable {
@@ -26,6 +27,8 @@ struct ProvenanceWriter: Sendable {
     /// - Throws: `BuildError` when the provenance is too long even as `mode=min`, or has to name sources without a digest.
     func attested(_ result: BuildResult) async throws -> BuildResult {
         guard let options = try Self.options(of: build.request) else { return result }
+        let span = Span.begin("create provenance attestation")
+        defer { span?.end() }
         if !options.unknown.isEmpty {
             build.progress.warn(
                 "reading the options of the provenance",

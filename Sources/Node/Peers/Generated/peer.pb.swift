@@ -591,6 +591,17 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._priority = newValue}
   }
 
+  /// The caller's span as W3C Trace Context has it, and the reference of the build for the log.
+  package var traceparent: String {
+    get {_storage._traceparent}
+    set {_uniqueStorage()._traceparent = newValue}
+  }
+
+  package var reference: String {
+    get {_storage._reference}
+    set {_uniqueStorage()._reference = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1029,6 +1040,9 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
   /// The result has a tree for each platform, if only one: the image gets an index.
   package var platforms: Bool = false
 
+  /// As in `ExecuteRequest`.
+  package var traceparent: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Item: Sendable {
@@ -1191,6 +1205,9 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   package var attributes: Dictionary<String,String> = [:]
 
   package var layers: [Peerbuild_Peer_V1_Layer] = []
+
+  /// As in `ExecuteRequest`.
+  package var traceparent: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -2304,7 +2321,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}2traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2324,6 +2341,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _shunned: [UInt64] = []
     var _priority: Int32 = 0
+    var _traceparent: String = String()
+    var _reference: String = String()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -2351,6 +2370,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _movable = source._movable
       _shunned = source._shunned
       _priority = source._priority
+      _traceparent = source._traceparent
+      _reference = source._reference
     }
   }
 
@@ -2386,6 +2407,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
         case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
+        case 120: try { try decoder.decodeSingularStringField(value: &_storage._traceparent) }()
+        case 121: try { try decoder.decodeSingularStringField(value: &_storage._reference) }()
         default: break
         }
       }
@@ -2445,6 +2468,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._priority != 0 {
         try visitor.visitSingularSInt32Field(value: _storage._priority, fieldNumber: 70)
       }
+      if !_storage._traceparent.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._traceparent, fieldNumber: 120)
+      }
+      if !_storage._reference.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._reference, fieldNumber: 121)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -2471,6 +2500,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}
         if _storage._priority != rhs_storage._priority {return false}
+        if _storage._traceparent != rhs_storage._traceparent {return false}
+        if _storage._reference != rhs_storage._reference {return false}
         return true
       }
       if !storagesAreEqual {return false}
@@ -3223,7 +3254,7 @@ nonisolated extension Peerbuild_Peer_V1_PullRequest: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{2}o\u{1}traceparent\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3240,6 +3271,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       case 7: try { try decoder.decodeSingularStringField(value: &self.exporter) }()
       case 8: try { try decoder.decodeSingularUInt32Field(value: &self.index) }()
       case 9: try { try decoder.decodeSingularBoolField(value: &self.platforms) }()
+      case 120: try { try decoder.decodeSingularStringField(value: &self.traceparent) }()
       default: break
       }
     }
@@ -3273,6 +3305,9 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     if self.platforms != false {
       try visitor.visitSingularBoolField(value: self.platforms, fieldNumber: 9)
     }
+    if !self.traceparent.isEmpty {
+      try visitor.visitSingularStringField(value: self.traceparent, fieldNumber: 120)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3286,6 +3321,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     if lhs.exporter != rhs.exporter {return false}
     if lhs.index != rhs.index {return false}
     if lhs.platforms != rhs.platforms {return false}
+    if lhs.traceparent != rhs.traceparent {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3586,7 +3622,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent.Done: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".CachePushRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0\u{2}r\u{1}traceparent\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3600,6 +3636,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
       case 4: try { try decoder.decodeSingularStringField(value: &self.type) }()
       case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
       case 6: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
+      case 120: try { try decoder.decodeSingularStringField(value: &self.traceparent) }()
       default: break
       }
     }
@@ -3624,6 +3661,9 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
     if !self.layers.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.layers, fieldNumber: 6)
     }
+    if !self.traceparent.isEmpty {
+      try visitor.visitSingularStringField(value: self.traceparent, fieldNumber: 120)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3634,6 +3674,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
     if lhs.type != rhs.type {return false}
     if lhs.attributes != rhs.attributes {return false}
     if lhs.layers != rhs.layers {return false}
+    if lhs.traceparent != rhs.traceparent {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -1,0 +1,31 @@
+internal import Solver
+internal import Telemetry
+
+extension Executor {
+    /// Does `execute` in a span with the step's name, as BuildKit has one.
+    package func executeInSpan(
+        _ execution: Execution, _ observer: Execution.Observer
+    ) async throws -> Execution.Outcome {
+        // An asker is the vertex's digest and, behind a slash, its salt.
+        guard var span = Span.begin(execution.name, ["vertex": String(execution.asker.prefix { $0 != "/" })]) else {
+            return try await execute(execution, observer)
+        }
+        var failure: String?
+        defer { span.end(error: failure) }
+        do {
+            let outcome = try await span.enclosing { try await execute(execution, observer) }
+            let word: String
+            switch outcome {
+            case .finished(_, let merged, _, _): word = merged ? "shared" : "ran"
+            case .failed(let cause): (word, failure) = ("failed", cause.message)
+            case .inputLost: word = "input lost"
+            case .givenBack: word = "moved"
+            }
+            span.attributes["peerbuild.outcome"] = word
+            return outcome
+        } catch {
+            failure = "\(error)"
+            throw error
+        }
+    }
+}

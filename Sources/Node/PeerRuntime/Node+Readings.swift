@@ -1,0 +1,23 @@
+internal import DiskAccount
+internal import Executing
+internal import Ports
+package import Telemetry
+
+/// The numbers of a node that its metrics show and its client API does not.
+extension Node {
+    /// Counts since the start.
+    package var meters: Meters { executing.counters.meters }
+
+    /// Spans that wait for the collector; nil without one.
+    package var spans: SpanQueue? { settings.spans }
+
+    /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
+    package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
+        guard let (free, total) = DiskKeeper.space(at: settings.root) else { return nil }
+        let ceiling = settings.disk.ceiling(on: total, share: total).bytesMax ?? total
+        let policies = settings.disk.policies(on: total).filter { $0.filters.isEmpty && $0.keepDuration == 0 }.map(
+            \.bytesMax
+        ).filter { $0 > 0 }
+        return (free, total, min(ceiling, policies.min() ?? total))
+    }
+}

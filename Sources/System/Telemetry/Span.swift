@@ -1,0 +1,102 @@
+internal import Glibc
+
+/// A piece of work in a trace, from its beginning until `end`.
+package struct Span: Sendable {
+    /// OpenTelemetry's kinds, by their numbers in OTLP.
+    package enum Kind: UInt64, Sendable {
+        case inner = 1
+        case server = 2
+        case client = 3
+    }
+
+    /// Names, values and errors are cut to this length: a step's name may be a whole script.
+    private static let textBytesMax = 1_024
+
+    package let context: SpanContext
+    package var attributes: [String: String]
+    private let name: String
+    private let kind: Kind
+    private let parent: SpanContext?
+    private let started = Span.now
+    private let queue: SpanQueue
+
+    /// Begins a span below `parent`, or a trace; the queue's sampler says whether it is recorded.
+    package init(
+        _ name: String, kind: Kind, below parent: SpanContext?, _ attributes: [String: String] = [:],
+        in queue: SpanQueue
+    ) {
+        var context = SpanContext(below: parent)
+        context.isSampled = queue.sampler.samples(context.trace, parent: parent?.isSampled)
+        self.context = context
+        self.attributes = attributes
+        self.name = name
+        self.kind = kind
+        self.parent = parent
+        self.queue = queue
+    }
+
+    /// Begins a span below that of the task; nil, at next to no cost, when nobody would record it.
+    package static func begin(
+        _ name: @autoclosure () -> String, _ attributes: @autoclosure () -> [String: String] = [:]
+    ) -> Span? {
+        guard let scope = BuildScope.current, let queue = scope.spans, let parent = scope.span else { return nil }
+        let span = Span(name(), kind: .inner, below: parent, attributes(), in: queue)
+        return span.context.isSampled ? span : nil
+    }
+
+    /// Runs `body` in a span, which has the spans of `body` below it and its error.
+    package static func around<Value>(
+        _ name: @autoclosure () -> String, _ attributes: @autoclosure () -> [String: String] = [:],
+        isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Value
+    ) async rethrows -> Value {
+        guard let span = begin(name(), attributes()) else { return try await body() }
+        do {
+            let value = try await span.enclosing(body)
+            span.end()
+            return value
+        } catch {
+            span.end(error: "\(error)")
+            throw error
+        }
+    }
+
+    /// Runs `body` with this span as the parent of new ones.
+    package func enclosing<Value>(
+        isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Value
+    ) async rethrows -> Value {
+        var scope = BuildScope.current
+        scope?.span = context
+        return try await BuildScope.$current.withValue(scope) { try await body() }
+    }
+
+    /// Gives the span to its queue; `error` says why the work failed.
+    package func end(error: String? = nil) {
+        guard context.isSampled else { return }
+        // opentelemetry.proto.trace.v1.Span
+        var message = ProtobufWriter()
+        message.add(1, context.trace)
+        message.add(2, context.span)
+        if let parent { message.add(4, parent.span) }
+        message.add(5, Self.cut(name))
+        message.add(6, number: kind.rawValue)
+        message.add(7, fixed: started)
+        message.add(8, fixed: max(started, Self.now))
+        message.add(9, attributes: attributes.mapValues(Self.cut))
+        if let error {
+            message.add(15) { status in
+                status.add(2, Self.cut(error))
+                status.add(3, number: 2)
+            }
+        }
+        queue.add(span: message.bytes)
+    }
+
+    private static func cut(_ text: String) -> String { BuildScope.line(text, bytesMax: textBytesMax) }
+
+    /// Nanoseconds since 1970.
+    private static var now: UInt64 {
+        var time = timespec()
+        clock_gettime(CLOCK_REALTIME, &time)
+        return UInt64(clamping: time.tv_sec * 1_000_000_000 + time.tv_nsec)
+    }
+}
