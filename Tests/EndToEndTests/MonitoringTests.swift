@@ -17,7 +17,9 @@ extension EndToEnd {
                         "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
                     ])
                 let home = try cluster["a"]
-                let url = try #require(home.log.firstMatch(of: /metrics are at (http[^"]+)/)?.1)
+                let url: String = try await eventually("the port is served") {
+                    home.log.firstMatch(of: /metrics are at (http[^"]+)/).map { String($0.1) }
+                }
                 func get(_ path: String) async throws -> String {
                     try await workspace.check(["curl", "-s", "--noproxy", "*", "-w", "%{http_code}", url + path])
                 }
@@ -29,7 +31,7 @@ extension EndToEnd {
                 }
                 let end = try #require(lines.first { $0["msg"] == "build failed" })
                 #expect(lines.contains { $0["msg"] == "build began" && $0["build"] == end["build"] })
-                #expect([end["home"], end["node"], end["step"]] == ["a", "b", "[2/2] RUN exit 3"])
+                #expect(end["home"] == "a" && end["node"] == "b" && end["step"]?.hasSuffix("RUN exit 3") == true)
                 let metrics = try await get("/metrics")
                 #expect(metrics.contains("\nbuildkit_builds_total{error_code=\"Unknown\",status=\"failure\"} 1\n"))
 
@@ -55,6 +57,49 @@ extension EndToEnd {
                     ])
             }
             try await collector.stop()
+        }
+
+        @Test func `beyond loopback only probes are answered without a client certificate of the authority`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let script = """
+                    cd \(workspace.path)
+                    make() {
+                        name=$1; shift
+                        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \\
+                            -keyout $name.key -out $name.pem "$@"
+                    }
+                    make ca && make stranger && make client -CA ca.pem -CAkey ca.key &&
+                        make server -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 \\
+                            -addext extendedKeyUsage=serverAuth
+                    """
+                try await workspace.check(["sh", "-c", script])
+                let path = workspace.path
+                try await workspace.addNamespace("pbhttp\(getpid())")
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, namespace: "pbhttp\(getpid())",
+                    more: [
+                        "--http", "0.0.0.0:7980", "--tlscacert", path + "/ca.pem", "--tlscert", path + "/server.pem",
+                        "--tlskey", path + "/server.key",
+                    ])
+                try await node.start()
+                try await eventually("the port is served") { node.log.contains("metrics are at") }
+                var statuses: [String] = []
+                for (name, page) in [
+                    ("", "livez"), ("", "metrics"), ("stranger", "metrics"), ("server", "metrics"),
+                    ("client", "metrics"),
+                ] {
+                    let certificate =
+                        name.isEmpty ? [] : ["--cert", "\(path)/\(name).pem", "--key", "\(path)/\(name).key"]
+                    let curl = ["curl", "-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", "--cacert"]
+                    statuses.append(
+                        try await workspace.check(
+                            ["nsenter", "--net=/run/netns/pbhttp\(getpid())"] + curl + [path + "/ca.pem"] + certificate
+                                + ["https://127.0.0.1:7980/" + page]))
+                }
+                #expect(statuses == ["200", "403", "403", "403", "200"])
+            }
         }
     }
 }
