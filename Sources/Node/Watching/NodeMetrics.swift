@@ -3,7 +3,9 @@ internal import PeerRuntime
 internal import Ports
 internal import Telemetry
 
-/// `/metrics`. No label has values that grow with builds, clients or nodes; docs/monitoring.md lists all names.
+/// Answers `/metrics`.
+///
+/// No label has values that grow with builds, clients or nodes; docs/monitoring.md lists all names.
 struct NodeMetrics: Sendable {
     private let node: Node
     private let store: StoreSizes

@@ -4,7 +4,9 @@ internal import Ports
 
 /// Says which part of a node answers a path of its HTTP port.
 package struct Routes: Sendable {
-    /// The probes of Kubernetes have no client certificate. Their answers tell nothing of builds.
+    /// The probes of Kubernetes have no client certificate.
+    ///
+    /// Their answers tell nothing of builds.
     package static let openPaths: Set<String> = ["/livez", "/readyz"]
 
     private let node: Node

@@ -6,7 +6,9 @@ internal import Logging
 internal import PeerRuntime
 internal import Watching
 
-/// A node's HTTP port. It is bound before the node starts, because the node tells its steps and peers the number.
+/// A node's HTTP port.
+///
+/// It is bound before the node starts, because the node tells its steps and peers the number.
 struct HTTPPort {
     static let defaultHost = "127.0.0.1"
     static let defaultPort: UInt16 = 7980

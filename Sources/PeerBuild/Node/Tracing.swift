@@ -31,7 +31,9 @@ struct Tracing: Sendable {
         await exporter.flush()
     }
 
-    /// Begins a client's span. The exporter has to be flushed after the build; without one the span goes by way of the node.
+    /// Begins a client's span.
+    ///
+    /// The exporter has to be flushed after the build; without one the span goes by way of the node.
     static func ofClient(_ environment: [String: String]) -> (trace: ClientTrace, exporter: SpanExporter?) {
         let settings = TraceSettings(environment: environment)
         for warning in settings.warnings { Terminal.printError("peerbuild: \(warning)") }

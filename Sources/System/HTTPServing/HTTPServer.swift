@@ -34,8 +34,9 @@ package final class HTTPServer: Sendable {
     private let responder: Responder
     private let daemon: Mutex<Daemon?>
 
-    /// Begins to serve a listening socket, which belongs to the server from now on. `stop` has to follow.
+    /// Begins to serve a listening socket, which belongs to the server from now on.
     ///
+    /// `stop` has to follow.
     /// Everybody may ask for `openPaths`, whatever `access` says.
     package init(
         listening socket: Int32, access: Access, openPaths: Set<String> = [], limits: ServingLimits = ServingLimits(),

@@ -126,7 +126,9 @@ final class Responder: Sendable {
     }
 }
 
-/// One request at its connection's thread. Its task is cancelled when the library lets go of it.
+/// One request at its connection's thread.
+///
+/// Its task is cancelled when the library lets go of it.
 private final class Exchange {
     private let stream: ResponseStream
     private let task: Task<Void, Never>

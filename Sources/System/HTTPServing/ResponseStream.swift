@@ -37,7 +37,9 @@ package final class ResponseStream: Sendable {
 
     // MARK: The task's side
 
-    /// Sends bytes, in one piece; waits first while the client is behind. Several tasks may write.
+    /// Sends bytes, in one piece; waits first while the client is behind.
+    ///
+    /// Several tasks may write.
     ///
     /// - Throws: `CancellationError` when the client has gone, or the task is cancelled.
     package func write(_ bytes: [UInt8]) async throws {

@@ -1,4 +1,6 @@
-/// The head of a client's request. The server takes `GET` and `HEAD` only, so there is no body.
+/// The head of a client's request.
+///
+/// The server takes `GET` and `HEAD` only, so there is no body.
 package struct ServedRequest: Sendable {
     package var method: String
     /// Begins with a slash; percent escapes are decoded.

@@ -4,9 +4,13 @@ package struct ServingLimits: Sendable {
     package var connectionsMax = 256
     /// One machine cannot take all connections from the probes of another.
     package var connectionsPerAddressMax = 96
-    /// Responses that are streams; more get status 503. Fewer than the connections, so that probes and scrapes get through.
+    /// Responses that are streams; more get status 503.
+    ///
+    /// Fewer than the connections, so that probes and scrapes get through.
     package var streamsMax = 64
-    /// Request line and headers; more gets status 431 or 414. Browsers send the cookies of all programs on `localhost`.
+    /// Request line and headers; more gets status 431 or 414.
+    ///
+    /// Browsers send the cookies of all programs on `localhost`.
     package var headBytesMax = 32 << 10
     /// A connection is closed when its client sends nothing for so long, or takes none of the bytes that wait for it.
     package var idleSeconds = 30

@@ -1,5 +1,6 @@
-/// The build that a task works for. Every line of the log names it, and new spans go below its span.
+/// The build that a task works for.
 ///
+/// Every line of the log names it, and new spans go below its span.
 /// It travels with the task. Work that outlives its caller, or serves many, has to leave it behind (`Jobs` does).
 package struct BuildScope: Sendable {
     @TaskLocal package static var current: BuildScope?
@@ -9,7 +10,9 @@ package struct BuildScope: Sendable {
 
     /// The build's reference; empty while it is not known.
     package let build: String
-    /// The span that is open. A node that records none passes its caller's on.
+    /// The span that is open.
+    ///
+    /// A node that records none passes its caller's on.
     package var span: SpanContext?
     /// Takes the spans of this process; nil when it has no collector.
     package var spans: SpanQueue?

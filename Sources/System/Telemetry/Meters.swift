@@ -7,7 +7,9 @@ package final class Meters: Sendable {
         /// Builds that this node led, without the probes of clients.
         package var succeeded = Histogram()
         package var failed = Histogram()
-        /// Failed builds by the name of their gRPC code. The usual ones are there from the start, so that rates see the first.
+        /// Failed builds by the name of their gRPC code.
+        ///
+        /// The usual ones are there from the start, so that rates see the first.
         package var failures: [String: UInt64] = ["Canceled": 0, "Unknown": 0]
         /// Steps of these builds by BuildKit's kinds.
         package var steps: [String: UInt64] = ["completed": 0, "cached": 0, "total": 0, "warnings": 0]

@@ -1,6 +1,8 @@
 internal import Synchronization
 
-/// Spans that wait for a collector. Nobody waits for the queue: spans that do not fit are dropped and counted.
+/// Spans that wait for a collector.
+///
+/// Nobody waits for the queue: spans that do not fit are dropped and counted.
 package final class SpanQueue: Sendable {
     /// The service and the method of OTLP over gRPC, which collectors and BuildKit's API both have.
     package static let grpcService = "opentelemetry.proto.collector.trace.v1.TraceService"
@@ -41,7 +43,9 @@ package final class SpanQueue: Sendable {
 
     func add(span: [UInt8]) { add(span, isForwarded: false) }
 
-    /// Takes a client's `ExportTraceServiceRequest`. It stays a request of its own, so a bad one spoils no other spans.
+    /// Takes a client's `ExportTraceServiceRequest`.
+    ///
+    /// It stays a request of its own, so a bad one spoils no other spans.
     package func forward(_ request: [UInt8]) { add(request, isForwarded: true) }
 
     private func add(_ bytes: [UInt8], isForwarded: Bool) {

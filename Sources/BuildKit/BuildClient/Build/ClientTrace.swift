@@ -12,7 +12,9 @@ package struct ClientTrace: Sendable {
     private let queue: SpanQueue
     private let isForwarded: Bool
 
-    /// Begins the span. If it `isForwarded` it goes to the node, as those of buildx do; otherwise it stays in the queue.
+    /// Begins the span.
+    ///
+    /// If it `isForwarded` it goes to the node, as those of buildx do; otherwise it stays in the queue.
     package init(traceparent: String, queue: SpanQueue, isForwarded: Bool) {
         span = Span("peerbuild build", kind: .client, below: SpanContext(traceparent: traceparent), in: queue)
         self.queue = queue

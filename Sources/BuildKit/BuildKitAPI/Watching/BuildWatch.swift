@@ -26,7 +26,9 @@ struct BuildWatch: Sendable {
 
     /// Longest value in a line of the log.
     private static let valueBytesMax = 1_024
-    /// The options that say what is built. Build arguments are not among them, as they may hold secrets.
+    /// The options that say what is built.
+    ///
+    /// Build arguments are not among them, as they may hold secrets.
     private static let shownOptions = [
         "target": "target", "filename": "file", "platform": "platform", "context": "context", "vcs:source": "source",
         "vcs:revision": "revision",
