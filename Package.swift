@@ -74,6 +74,7 @@ let package = Package(
         library("CZlib", "zlib", apt: "zlib1g-dev"),
         library("CDeflate", "libdeflate", apt: "libdeflate-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
+        library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
 
         // Values.
@@ -101,6 +102,7 @@ let package = Package(
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
         target("Tasks", in: "Sources/System", []),
+        target("Telemetry", in: "Sources/System", []),
         target("Wire", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
         target("GossipShell", in: "Sources/Node", ["ClusterModel", "Gossip", "Wire", logging]),
         target("ContentStore", in: "Sources/Layers", ["CLinux", "Files", "OCI"]),
@@ -110,12 +112,13 @@ let package = Package(
             "Snapshots", in: "Sources/Layers",
             ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
+        target("HTTPServing", in: "Sources/System", ["CLinux", "CMicroHTTPD", "Tasks"]),
         target("Registry", in: "Sources/Layers", ["HTTP", "OCI", logging]),
         target(
             "Images", in: "Sources/Layers",
             [
                 "Archive", "CDeflate", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP",
-                "OCI", "Ports", "Registry", "Signatures", "Snapshots", "Tasks", "Transfer",
+                "OCI", "Ports", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
             ]),
         target("ImageComparison", in: "Sources/Layers", ["Archive", "OCI", "Registry", "Transfer"]),
         target("CacheExchange", in: "Sources/Layers", ["HTTP", "Images", "OCI", "Ports", "Registry"]),
@@ -131,20 +134,21 @@ let package = Package(
         target("ClientProtocol", in: "Sources/BuildKit", ["LLB", grpcCore, grpcProtobuf, protobuf]),
         target("FileSync", in: "Sources/BuildKit", ["ClientProtocol", "Files", "PathPatterns", protobuf]),
         target("HTTP2", in: "Sources/BuildKit", ["CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
+        target("TraceExport", in: "Sources/BuildKit", ["HTTP", "HTTP2", "Tasks", "Telemetry", grpcCore, logging]),
 
         // One node, floor by floor.
         target(
             "Peers", in: "Sources/Node",
             [
                 "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "GossipShell", "OCI", "Ports", "Sodium", "Solver",
-                "Tasks", "Wire", logging, protobuf,
+                "Tasks", "Telemetry", "Wire", logging, protobuf,
             ]),
         target(
             "Executing", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
                 "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry", "Snapshots", "Solver",
-                "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "History", in: "Sources/Node",
@@ -154,30 +158,37 @@ let package = Package(
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
                 "Git", "Gossip", "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer", "Worker",
+                logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
             [
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
                 "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "OCI", "Peers", "Ports",
-                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire", "Worker", logging,
+                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
+                "Worker", logging,
                 protobuf,
             ]),
+        target("Watching", in: "Sources/Node", ["HTTPServing", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
                 "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
+                "Telemetry",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
             "BuildClient", in: "Sources/BuildKit",
-            ["ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", grpcCore, grpcProtobuf, protobuf]),
+            [
+                "ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
+                protobuf,
+            ]),
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "PeerRuntime",
+                "HTTPServing", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
                 "Provenance", "Registry", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
@@ -230,6 +241,7 @@ let package = Package(
         tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("TasksTests", ["Tasks"]),
+        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
         tests("FilesTests", ["Files"]),
         tests("UVLoopTests", ["UVLoop"]),
         tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
@@ -241,6 +253,7 @@ let package = Package(
         tests("GitTests", ["Git", "OCI", "Ports", "RegistryFixtures", "Snapshots"]),
         tests("RecordsTests", ["CacheMap", "ClusterModel", "OCI", "Records"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
         tests("RegistryTests", ["OCI", "Registry", "RegistryFixtures", logging]),
         tests(
             "ImagesTests",

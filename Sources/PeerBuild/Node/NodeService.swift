@@ -1,6 +1,7 @@
 internal import BuildKitAPI
 internal import DiskAccount
 internal import Foundation
+internal import HTTPServing
 internal import Logging
 internal import PeerRuntime
 
@@ -11,18 +12,26 @@ extension NodeCommand {
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
     static func serve(_ configuration: NodeConfiguration) async throws {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
-        let parameters = try configuration.parameters()
+        var parameters = try configuration.parameters()
         do {
             try APIAddress.checkExposure(
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
+            let port = try HTTPPort(configuration)
+            port?.enter(in: &parameters)
             let service = try await RunningNode.start(
                 parameters, addresses: configuration.apiAddresses, tls: configuration.apiTLS, logger: logger)
+            let web: HTTPServer?
+            do { web = try port?.serve(service.node, logger: logger) } catch {
+                await service.stop(grace: .zero)
+                throw error
+            }
             if !parameters.disk.collects, parameters.disk.minimumFree != nil || parameters.disk.policies != nil {
                 logger.warning(
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
             }
             await service.untilToldToStop(logger: logger)
             await service.stop(grace: stopGrace)
+            await web?.stop()
         } catch {
             throw NodeServiceError(error)
         }
@@ -33,10 +42,12 @@ extension NodeCommand {
 final class RunningNode: Sendable {
     let node: Node
     let server: APIServer
+    private let tracing: Tracing?
     private let work: Task<Void, any Error>
     private let serving: Task<Void, any Error>
 
-    private init(node: Node, server: APIServer) {
+    private init(node: Node, server: APIServer, tracing: Tracing?) {
+        self.tracing = tracing
         self.node = node
         self.server = server
         work = Task { try await node.run() }
@@ -48,12 +59,15 @@ final class RunningNode: Sendable {
     ) async throws -> RunningNode {
         var parameters = parameters
         parameters.treeSender = ClientTreeSender()
+        let tracing = Tracing.ofNode(parameters.name, logger: logger)
+        parameters.spans = tracing?.spans
         let node = try await Node(parameters, logger: logger)
         do {
             let server = try APIServer(
                 addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
-                running: node.history, door: node.door, logger: logger)
-            let running = RunningNode(node: node, server: server)
+                running: node.history, door: node.door,
+                telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans), logger: logger)
+            let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")
             if !parameters.hasClusterKey {
@@ -106,6 +120,7 @@ final class RunningNode: Sendable {
         work.cancel()
         _ = await work.result
         _ = await serving.result
+        await tracing?.stop()
     }
 }
 
