@@ -40,6 +40,8 @@ package protocol BuildHandle: AnyObject, Sendable {
     func untilStopped<Value: Sendable>(_ body: @escaping @Sendable () async throws -> Value) async throws -> Value
     /// Ends the build with an error of the client or of the build; running steps are cancelled. Ends `events`.
     func abandon(reason: String) async
+    /// Ends the build at this node; its running steps go on for a while, so that its next home can join them.
+    func handOver() async
     /// Everything that happens, from the beginning; may be asked for by several clients, also after the end.
     func events() -> AsyncStream<BuildEvent>
     /// Adds a warning to a vertex.
@@ -100,6 +102,8 @@ package struct BuildRequest: Sendable {
     /// Probes of a client: not worth a line in history.
     package var isInternal: Bool
     package var compatibility = CompatibilityVersion.current
+    /// Whether the build may outlive this node, and how.
+    package var client = ClientTraits()
 
     /// Gives the session of an id; nil when there is none and none comes soon.
     package typealias SessionFinder = @Sendable (_ id: String) async throws -> (any ClientSession)?

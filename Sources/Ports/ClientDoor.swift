@@ -20,6 +20,7 @@ package final class ClientDoor: Sendable {
 
     private struct State {
         var refusal: String?
+        var sendsBuildsOn = false
         var guests: [ObjectIdentifier: Guest] = [:]
     }
 
@@ -31,7 +32,18 @@ package final class ClientDoor: Sendable {
     /// The words with which new clients are turned away; nil while the door is open.
     package var refusal: String? {
         get { state.withLock { $0.refusal } }
-        set { state.withLock { $0.refusal = newValue } }
+        set {
+            state.withLock {
+                $0.refusal = newValue
+                if newValue == nil { $0.sendsBuildsOn = false }
+            }
+        }
+    }
+
+    /// Whether clients that can are to take their builds to another node; ends when the door opens.
+    package var sendsBuildsOn: Bool {
+        get { state.withLock { $0.sendsBuildsOn } }
+        set { state.withLock { $0.sendsBuildsOn = newValue && $0.refusal != nil } }
     }
 
     /// Connections that have a build, or may be about to begin one.

@@ -17,6 +17,12 @@ package protocol RunningBuilds: Sendable {
 
 /// The running builds of all nodes.
 package protocol ClusterBuilds: RunningBuilds {
-    /// Names those of this node, once, before it serves clients.
-    func include(_ own: any RunningBuilds)
+    /// Names those of this node, and the addresses at which it listens for clients, once, before it serves them.
+    func include(_ own: any RunningBuilds, at addresses: [String])
+
+    /// Stops the steps that go on for a build without a home, at all nodes; false when there are none.
+    func stopOrphans(of reference: String) async -> Bool
+
+    /// Where some other nodes in service listen for clients, each address with the id of its node.
+    func otherHomes() async -> [(id: String, address: String)]
 }

@@ -181,6 +181,8 @@ final class RecordingBuild: BuildHandle {
         _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value { try await body() }
 
+    func handOver() async { await abandon(reason: "handed over") }
+
     func abandon(reason: String) async {
         note("abandon \(reason)")
         endEvents()

@@ -10,6 +10,7 @@ import Solver
 import SwiftProtobuf
 import Synchronization
 import Testing
+import Wire
 import Worker
 
 @testable import Executing
@@ -142,6 +143,45 @@ struct ClusterMountTests {
         }
     }
 
+    @Test func `a locked mount stays locked when its arbiter dies`() async throws {
+        try await Self.with(3) { cluster in
+            try await Self.run("echo > n", at: 0, cluster, sharing: .locked)
+            let name = try #require(cluster.nodes[0].executing.mounts.all.first).name
+            let owner = RendezvousHash.owner(of: name, among: cluster.nodes.map(\.selfID))
+            let arbiter = try #require(cluster.nodes.firstIndex { $0.selfID == owner })
+            let (holder, waiter, shown) = ((arbiter + 1) % 3, (arbiter + 2) % 3, Output())
+            let gated = "echo begun; until [ -e go ]; do sleep 0.05; done; echo >> n"
+            async let held = Self.run(gated, at: holder, cluster, sharing: .locked, shown: shown)
+            try await TestCluster.wait("it has the lock") { shown.text.contains("begun") }
+            async let count = Self.run("wc -l < n", at: waiter, cluster, sharing: .locked, shown: shown)
+            try await TestCluster.wait("the other one waits") { shown.text.contains("locked") }
+            await cluster.nodes[arbiter].peers.links.stop()
+            try await TestCluster.wait("the arbiter counts as dead") {
+                [holder, waiter].allSatisfy { cluster.nodes[$0].cluster.livePeers.count == 1 }
+            }
+            let directory = try #require(cluster.nodes[holder].executing.mounts.all.first).directory
+            try Data().write(to: URL(fileURLWithPath: directory.path + "/go"))
+            #expect(try await (held, count).1 == "2\n")
+        }
+    }
+
+    @Test func `a version goes from node to node as each is drained, and the last one says that it is left`()
+        async throws
+    {
+        try await Self.with(3) { cluster in
+            try await Self.run("echo kept > f", at: 0, cluster)
+            let news = Output()
+            for node in cluster.nodes {
+                try await node.drain(node: nil, within: nil) { if $0.state != .underWay { news.add("\($0.text)\n") } }
+                guard node !== cluster.nodes[2] else { break }
+                await node.stop(leaving: true)
+                try await TestCluster.wait("it has gone") { !cluster.nodes[2].cluster.isLive(node.selfID) }
+            }
+            #expect(try await Self.run("cat f", at: 2, cluster) == "kept\n")
+            #expect(news.text.contains("n1 is drained") && news.text.contains("1 cache mount without"), "\(news.text)")
+        }
+    }
+
     @Test func `a build without the cache begins anew once, and local mounts neither come nor go`() async throws {
         let local: (inout NodeParameters) -> Void = { if $0.name == "n1" { $0.keepLocal(cacheMounts: ["own*"]) } }
         try await Self.with(2, change: local) { cluster in
@@ -231,6 +271,7 @@ struct ClusterMountTests {
         for message: MountMessage in [
             .find, .tell(nil), .tell(version), .doubt(.of([6])), .committing, .offers(offers),
             .spare(.init(key: Digest.of([7]).hex, id: "/c", version: version)),
+            .keep(.init(key: Digest.of([7]).hex, id: "/c", version: version)), .kept(refusal: "no"),
         ] {
             let bytes = message.encoded(about: .of([1]))
             let matches = (0...bytes.count).filter {

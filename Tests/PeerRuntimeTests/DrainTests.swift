@@ -93,6 +93,7 @@ struct DrainTests {
                 try await TestCluster.wait("the step has moved") {
                     other.slots.current.running == 0 && home.slots.current.running == 1
                 }
+                #expect(cluster.logs[0].lines(with: "lost its node").isEmpty)
             }
         }
     }
@@ -116,6 +117,25 @@ struct DrainTests {
                 await keeper.stop(leaving: true)
                 try await TestCluster.wait("it has gone") { giver.takers.count == others.count }
             }
+        }
+    }
+
+    @Test func `of two nodes with one result only one counts on the other's copy`() async throws {
+        try await TestCluster.with(2) { cluster in
+            try await Self.build([Self.random], at: cluster.nodes[0], cluster)
+            await CopyGiver(
+                copies: 1, costMin: 0, stores: cluster.nodes[0].stores, records: cluster.nodes[0].records,
+                digests: cluster.nodes[0].peers.digests, dialer: cluster.nodes[0].cluster
+            ).pass()
+            var spare: [Bool] = []
+            try await TestCluster.wait("a copy is known") {
+                spare = []
+                for node in cluster.nodes {
+                    spare += try await node.diskUsage().records.filter { $0.text.contains("uuid") }.map(\.isElsewhere)
+                }
+                return spare.contains(true)
+            }
+            #expect(spare.count == 2 && spare.contains(false))
         }
     }
 

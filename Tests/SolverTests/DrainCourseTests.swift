@@ -28,6 +28,14 @@ struct DrainCourseTests {
         #expect(busy == [[.copy], [], [.copy], [], [.copy], [.copy], done])
     }
 
+    @Test func `builds are handed over after half of the limit or ten seconds, if a node takes them`() {
+        let (busy, alone) = (
+            Self.sight(builds: 1, isCopying: true), Self.sight(builds: 1, hasTakers: false, isCopying: true)
+        )
+        let orders = Self.orders([(9, busy), (10, alone), (10, busy)]) + Self.orders(limit: 4, [(1, busy), (2, busy)])
+        #expect(orders == [[], [], [.handOver], [], [.handOver]])
+    }
+
     @Test func `steps move shortly before the limit if a node takes them, and the limit ends all`() {
         let late = Self.orders([
             (54, Self.sight(steps: 1, isCopying: true)), (55, Self.sight(steps: 1, hasTakers: false, isCopying: true)),

@@ -2,17 +2,25 @@ internal import ClusterModel
 internal import Synchronization
 
 /// Whether a peer was lost that asked for a run: the link to it broke before it said that it wants the run no more.
-final class AskerLink: Sendable {
+///
+/// A build that moves to another home counts as lost too.
+package final class AskerLink: Sendable {
     private let lost = Atomic(false)
 
     var isLost: Bool { lost.load(ordering: .acquiring) }
+
+    /// Begins with an asker that is there.
+    package init() {}
+
+    /// The asker is about to leave, and its build may come back by another node.
+    package func lose() { lost.store(true, ordering: .releasing) }
 
     /// Does something on the peer's stream, and notes when the loss of the link ends it.
     func watching<Value>(_ body: () async throws -> Value) async throws -> Value {
         do {
             return try await body()
         } catch {
-            if (error as? any PeerStreamFailure)?.isLinkLost == true { lost.store(true, ordering: .releasing) }
+            if (error as? any PeerStreamFailure)?.isLinkLost == true { lose() }
             throw error
         }
     }

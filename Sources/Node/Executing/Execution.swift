@@ -21,9 +21,13 @@ package struct Execution: Sendable {
     var inputs: [Assignment.Input]
     var entitlements: Set<String>
     var session: (any StepSession)?
-    /// Tells whether the peer that asked was lost; nil for builds of this node.
-    var link: AskerLink?
+    /// Tells whether the peer that asked was lost, or the build has moved to another home.
+    package var link: AskerLink?
     var ignoresCache: Bool
+    /// For a step that ignores the cache: its key within its build, under which later homes of the build find the run.
+    package var keyInBuild: CacheKey?
+    /// While `key` is such a key: the key that all builds know, which gets the result too.
+    var commonKey: CacheKey?
     var priority: Slots.Priority
     /// That of the most urgent build that wanted it when it was placed.
     package var buildPriority = BuildPriority.normal
@@ -81,7 +85,7 @@ package struct Execution: Sendable {
         case finished(FoundRecord, merged: Bool, moved: MovedBytes, seconds: Double)
         case failed(VertexFailure)
         case inputLost(Int)
-        /// It waited for a slot and has not begun; that node has a free one.
+        /// It waited for a slot and has not begun; that node has a free one. A node that drains names itself.
         case givenBack(for: PeerID)
 
         /// What its home node may come for: results, and what a failure left behind.

@@ -44,8 +44,16 @@ package struct ExecutionService: Sendable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
             execution.buildPriority = BuildPriority(code: request.priority)
-            return try await serve(stream, StepEventQueue(), link) { [execution] in
-                try await executor.execute(execution, $0)
+            if !request.keyInBuild.isEmpty {
+                execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
+            }
+            do {
+                return try await serve(stream, StepEventQueue(), link) { [execution] in
+                    try await executor.execute(execution, $0)
+                }
+            } catch is Evictions.Evicted where request.movable {
+                try await stream.send(Self.event(.givenBack(for: dialer.selfID)))
+                return await stream.finish()
             }
         }
         guard let run = executor.runs.run(of: CacheKey(try PeerMessage.digest(request.key))) else {
@@ -88,10 +96,11 @@ package struct ExecutionService: Sendable {
                 return nil
             }
             group.addTask {
-                // The home node sends nothing more: an end or a reset means that nobody wants the result.
-                try await link.watching { while try await stream.receive() != nil {} }
+                // An end or a reset means that nobody wants the result; a message, that the build moves.
+                if try await link.watching({ try await stream.receive() }) != nil { link.lose() }
                 throw CancellationError()
             }
+            group.addTask { throw try await executor.evictions.next() }
             var last: Peerbuild_Peer_V1_ExecuteEvent?
             var ended = 0
             while ended < 2, let value = try await group.next() {

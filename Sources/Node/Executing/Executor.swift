@@ -39,15 +39,26 @@ package struct Executor: Sendable {
     package let waiting = WaitingSteps()
     /// Streams on which others run steps for this node.
     package let parting = PartingStreams()
+    /// Steps that go on without a home.
+    package let orphans = OrphanList()
+    /// Takes steps of other homes off this node.
+    package let evictions = Evictions()
     let logger: Logger
     /// Nil where nothing watches the disk.
     var disk: DiskKeeper?
     let clock = ContinuousClock()
 
+    /// Runs vertices on other nodes.
+    package var remote: RemoteExecution { RemoteExecution(dialer: dialer, parting: parting, jobs: jobs) }
+
     /// Runs the vertex unless a record of its key is found; waits while another node runs it.
     package func execute(_ execution: Execution, _ observer: Execution.Observer) async throws -> Execution.Outcome {
-        guard !execution.ignoresCache else { return try await run(execution, observer) }
-        let following = StepFollowing(claims: claims, runs: runs, dialer: dialer, parting: parting, logger: logger)
+        var execution = execution
+        if execution.ignoresCache {
+            guard let key = execution.keyInBuild else { return try await run(execution, observer) }
+            (execution.key, execution.commonKey) = (key, execution.key)
+        }
+        let following = StepFollowing(claims: claims, runs: runs, remote: remote, logger: logger)
         var course = StepCourse()
         var effect = course.handle(.begun)
         while true {
@@ -80,10 +91,11 @@ package struct Executor: Sendable {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here: each run has a job of its own.
         let name = "run \(execution.key) \(UUID())"
-        let orphans = OrphanedRuns(jobs: jobs, logger: logger)
+        let orphans = OrphanedRuns(jobs: jobs, logger: logger, list: orphans)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
-            orphaned: { [step = execution.name] in orphans.keep($0, $1, step: step) })
+            orphaned: { [step = execution.name, build = execution.build] in orphans.keep($0, $1, step: step, of: build)
+            })
         runs.add(run, for: execution.key)
         var shared = execution
         if shared.session != nil { shared.session = run.session }
@@ -220,12 +232,16 @@ package struct Executor: Sendable {
         }
         _ = held.hold(outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
         counters.add(\.verticesExecuted, 1)
+        let key = execution.commonKey ?? execution.key
         let record = FoundRecord(
-            canonicalKey: execution.key,
+            canonicalKey: key,
             result: VertexResult(outputs: Self.dated(outputs, at: UnixTime.now()), holders: [dialer.selfID]))
-        if execution.ignoresCache { records.noteRefreshed(execution.key) }
-        try await records.add(
-            record, key: execution.key, aliases: execution.aliases, cost: seconds, name: execution.name)
+        if execution.ignoresCache { records.noteRefreshed(key) }
+        try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
+        if key != execution.key {
+            // No alias: that would lead to any result that the common key has or gets, also at the taker of a copy.
+            try await records.add(record, key: execution.key, aliases: [], cost: seconds, name: execution.name)
+        }
         return .finished(record, merged: false, moved: tally.value, seconds: seconds)
     }
 

@@ -1,5 +1,6 @@
 package import CacheMap
 package import ClusterModel
+internal import Gossip
 internal import Logging
 package import OCI
 internal import Peers
@@ -27,6 +28,8 @@ package final class RecordIndex: Sendable {
     /// Keys whose results were made anew on request (`--no-cache`), though there were some: those stay.
     private let refreshed = Mutex<Set<CacheKey>>([])
     private static let refreshedMax = 65_536
+    /// One datagram each, for every step of a build that has moved.
+    private static let askedWithoutHintMax = 32
 
     init(
         store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, dialer: any PeerDialer,
@@ -126,6 +129,19 @@ package final class RecordIndex: Sendable {
         chain.layers.allSatisfy { snapshots.contains($0.id) }
     }
 
+    /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
+    ///
+    /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build.
+    package func find(_ key: CacheKey, asksAll: Bool) async -> FoundRecord? {
+        if let record = await find(key) { return record }
+        guard asksAll else { return nil }
+        let peers = dialer.livePeers.prefix(Self.askedWithoutHintMax).map(\.id)
+        for (peer, answer) in await ask(peers, for: key, areHinted: false) {
+            if case .held = answer, let record = await confirm(key, at: peer) { return record }
+        }
+        return nil
+    }
+
     /// The record here or at a peer.
     package func find(_ key: CacheKey) async -> FoundRecord? {
         if let record = local(key) {
@@ -145,14 +161,16 @@ package final class RecordIndex: Sendable {
     }
 
     /// Asks all peers at once whether they hold the key.
-    private func ask(_ peers: [PeerID], for key: CacheKey) async -> [PeerID: RecordSearch.Answer] {
+    private func ask(
+        _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
+    ) async -> [PeerID: RecordSearch.Answer] {
         let answers = await withTaskGroup(of: (peer: PeerID, answer: HaveQuestions.Answer?).self) { group in
             for peer in peers { group.addTask { (peer, await self.digests.ask(key, at: peer)) } }
             return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { answers, next in
                 answers[next.peer] = Self.answer(next.answer)
             }
         }
-        let denied = answers.values.count { $0 == .denied }
+        let denied = areHinted ? answers.values.count { $0 == .denied } : 0
         counters.add(\.bloomHits, UInt64(denied))
         counters.add(\.bloomHitsDenied, UInt64(denied))
         return answers

@@ -3,25 +3,25 @@ package import ClusterModel
 internal import Foundation
 internal import LLB
 internal import OCI
-package import Peers
+internal import Peers
 internal import Solver
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Runs a vertex on a peer: the asking side of "execute".
 package struct RemoteExecution: Sendable {
+    /// How long a peer has to read that the build moves; then the step ends with its stream.
+    private static let farewellLimit = Duration.seconds(5)
+
     let dialer: any PeerDialer
     let parting: PartingStreams
-
-    package init(dialer: any PeerDialer, parting: PartingStreams) {
-        self.dialer = dialer
-        self.parting = parting
-    }
+    let jobs: Jobs
 
     /// Throws when the peer or the link to it is lost; then the vertex may run elsewhere.
     package func execute(
         _ execution: Execution, on peer: PeerID, _ observer: Execution.Observer
     ) async throws -> Execution.Outcome {
-        guard let outcome = try await run(try request(execution), on: peer, observer) else {
+        guard let outcome = try await run(try request(execution), on: peer, execution.link, observer) else {
             throw PeerCallError.malformed("an answer of an unknown kind")
         }
         return outcome
@@ -39,17 +39,17 @@ package struct RemoteExecution: Sendable {
             $0.key = Data(execution.key.digest.bytes)
             $0.hasSession_p = execution.session != nil
         }
-        return try await run(request, on: peer, observer, joined: joined) != nil
+        return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
     }
 
     /// Nil when the peer has no room, or nothing to join.
     private func run(
-        _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ observer: Execution.Observer,
-        joined: @Sendable () -> Void = {}
+        _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: AskerLink?,
+        _ observer: Execution.Observer, joined: @Sendable () -> Void = {}
     ) async throws -> Execution.Outcome? {
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
-            defer { parting.end(stream) }
+            defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
@@ -72,6 +72,19 @@ package struct RemoteExecution: Sendable {
                 }
             }
         } onCancel: {
+            if link?.isLost != true { parting.end(stream) }
+        }
+    }
+
+    /// Ends a stream so that its step goes on for a while, as if the link had broken.
+    private func leaveRunning(_ stream: any PeerStream) {
+        jobs.start {
+            _ = try? await withTimeLimit(Self.farewellLimit) {
+                try await stream.send([1])
+                await stream.finish()
+                // A reset could overtake the message.
+                while try await stream.receive() != nil {}
+            }
             parting.end(stream)
         }
     }
@@ -89,6 +102,7 @@ package struct RemoteExecution: Sendable {
             $0.entitlements = execution.entitlements.sorted()
             if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
             $0.ignoresCache = execution.ignoresCache
+            if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
             $0.priority = Int32(execution.buildPriority.rawValue)
             $0.debuggable = execution.leftovers != nil
             $0.movable = execution.shunned != nil

@@ -13,7 +13,7 @@ final class SharedRun: Sendable {
     struct Follower: Sendable {
         var observer: Execution.Observer
         var session: (any StepSession)?
-        /// Tells whether the peer that waits was lost; nil for builds of this node.
+        /// Tells whether the peer that waits was lost, or its build has moved.
         var link: AskerLink?
 
         init(observer: Execution.Observer, session: (any StepSession)? = nil, link: AskerLink? = nil) {

@@ -15,9 +15,10 @@ struct StepFollowing: Sendable {
 
     let claims: Claims
     let runs: SharedRuns
-    let dialer: any PeerDialer
-    let parting: PartingStreams
+    let remote: RemoteExecution
     let logger: Logger
+
+    private var dialer: any PeerDialer { remote.dialer }
 
     private enum Event: Sendable {
         case answer(ClaimAnswer)
@@ -85,7 +86,7 @@ struct StepFollowing: Sendable {
                 listening.isOn = true
                 return try await run.follow(.init(execution, observer)) != nil
             }
-            return try await RemoteExecution(dialer: dialer, parting: parting).join(execution, at: holder, observer) {
+            return try await remote.join(execution, at: holder, observer) {
                 listening.isOn = true
             }
         } catch {

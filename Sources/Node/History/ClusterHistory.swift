@@ -19,6 +19,8 @@ package final class ClusterHistory: BuildHistory {
 
     /// Waits before the attempts to give a new record's copy away; after the last one `run` does it.
     static let copyDelays: [Duration] = [.zero, .seconds(2), .seconds(20)]
+    /// How long the end of a build waits for the copy of its record, if it does.
+    static let copyPatience = Duration.seconds(2)
     /// Between two looks at whether nodes have gone, and records become too old.
     static let carePeriod = Duration.seconds(30)
     /// Records in a row that nobody takes, after which a look for missing copies ends until the next turn.
@@ -28,8 +30,7 @@ package final class ClusterHistory: BuildHistory {
 
     let store: HistoryStore
     let peers: HistoryPeers
-    /// The builds that this node leads; pending until its client API is there.
-    let ownBuilds = Promise<any RunningBuilds>()
+    let own: OwnHome
     private let list: ClusterOutlines
     private let copyTurns = Mutex(CopyTurns())
     private let readDocument: DocumentReader
@@ -39,10 +40,11 @@ package final class ClusterHistory: BuildHistory {
 
     /// `readDocument` gets the manifests of exported images, wherever in the cluster they were made.
     package init(
-        store: HistoryStore, dialer: any PeerDialer, jobs: Jobs, logger: Logger,
+        store: HistoryStore, own: OwnHome, dialer: any PeerDialer, jobs: Jobs, logger: Logger,
         readDocument: @escaping DocumentReader
     ) {
         self.store = store
+        self.own = own
         peers = HistoryPeers(dialer: dialer, logger: logger)
         list = ClusterOutlines(store: store, peers: peers)
         self.readDocument = readDocument
@@ -51,7 +53,7 @@ package final class ClusterHistory: BuildHistory {
     }
 
     /// Answers other nodes.
-    package var server: HistoryServer { HistoryServer(store: store, ownBuilds: ownBuilds) }
+    package var server: HistoryServer { HistoryServer(store: store, own: own) }
 
     // MARK: Builds of this node
 
@@ -74,6 +76,18 @@ package final class ClusterHistory: BuildHistory {
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
             await giveAway(entry)
         }
+    }
+
+    package func finishWithCopy(_ entry: HistoryEntry) async throws {
+        guard try store.store(entry) else { return }
+        let tried = Promise<Void>()
+        jobs.start { [self] in
+            let isCopied = await copy(entry.reference)
+            tried.fulfil(())
+            try? await BlockingThread.runPooled { [store] in store.secure(entry) }
+            if !isCopied { await giveAway(entry) }
+        }
+        _ = try? await withTimeLimit(Self.copyPatience) { try await tried.value }
     }
 
     private func giveAway(_ entry: HistoryEntry) async {

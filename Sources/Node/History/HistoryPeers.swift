@@ -15,6 +15,8 @@ struct HistoryPeers: Sendable {
     static let copyLimit = Duration.seconds(120)
     /// What a build leaves behind at most; its log is what is long, and a build's own log is bounded far below.
     static let copyBytesMax: Int64 = 256 << 20
+    /// Nodes that are asked where they listen for clients, and addresses that count of each.
+    static let homesMax = 8
 
     let dialer: any PeerDialer
     let logger: Logger
@@ -134,14 +136,39 @@ struct HistoryPeers: Sendable {
         }
     }
 
+    /// Where some nodes in service listen for clients; each call chooses others, so that builds spread.
+    func clientAddresses() async -> [(id: String, address: String)] {
+        let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.homesMax))
+        let answers = await askAll(members) { _, stream -> [String] in
+            try await stream.send(HistoryRequest.addresses.encoded())
+            var addresses: [String] = []
+            while addresses.count < Self.homesMax, let bytes = try await stream.receive() {
+                addresses.append(String(decoding: bytes.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self))
+            }
+            return addresses
+        }
+        return members.flatMap { member in
+            (answers.first { $0.peer == member.id }?.answer ?? []).map {
+                ("\(member.id)", Self.address($0, on: member.metadata.address.host))
+            }
+        }
+    }
+
+    /// A listener's address, with `host` in place of one that means all interfaces.
+    static func address(_ text: String, on host: String) -> String {
+        guard let all = ["tcp://0.0.0.0:", "tcp://[::]:"].first(where: text.hasPrefix) else { return text }
+        return "tcp://\(host.contains(":") ? "[\(host)]" : host):" + text.dropFirst(all.count)
+    }
+
     // MARK: Calls
 
-    /// The answers of the live nodes that have one, in the order of their coming.
+    /// The answers of the live nodes that have one, or of some `members`, in the order of their coming.
     private func askAll<Answer: Sendable>(
+        _ members: [Member]? = nil,
         _ body: @escaping @Sendable (PeerID, any PeerStream) async throws -> Answer
     ) async -> [(peer: PeerID, answer: Answer)] {
         await withTaskGroup(of: (PeerID, Answer)?.self) { group in
-            for member in dialer.livePeers {
+            for member in members ?? dialer.livePeers {
                 group.addTask {
                     do {
                         let answer = try await ask(member.id, Self.answerLimit, .control) { stream in

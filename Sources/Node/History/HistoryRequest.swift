@@ -20,6 +20,10 @@ enum HistoryRequest: Hashable, Sendable {
     case follow(reference: String, created: Int64)
     /// Cancel the build if you lead it; a byte answers.
     case cancel(reference: String)
+    /// Stop the steps that go on for this build without its home; a byte says whether there were any.
+    case stopOrphans(reference: String)
+    /// Where do you listen for clients? One message for each address answers.
+    case addresses
 
     /// References in one request.
     static let referencesMax = 64
@@ -59,6 +63,10 @@ enum HistoryRequest: Hashable, Sendable {
         case .cancel(let reference):
             writer.append(UInt8(81))
             writer.append(text: reference)
+        case .stopOrphans(let reference):
+            writer.append(UInt8(110))
+            writer.append(text: reference)
+        case .addresses: writer.append(UInt8(111))
         }
         return writer.bytes
     }
@@ -92,6 +100,9 @@ enum HistoryRequest: Hashable, Sendable {
             let reference = try reader.readText("reference", limit: HistoryEntry.referenceBytesMax)
             self = .follow(reference: reference, created: Int64(bitPattern: try reader.read(UInt64.self)))
         case 81: self = .cancel(reference: try reader.readText("reference", limit: HistoryEntry.referenceBytesMax))
+        case 110:
+            self = .stopOrphans(reference: try reader.readText("reference", limit: HistoryEntry.referenceBytesMax))
+        case 111: self = .addresses
         default: throw .invalid(field: "request")
         }
         try reader.finish()

@@ -11,7 +11,7 @@ package struct HistoryServer: Sendable {
     static let silenceLimit = Duration.seconds(30)
 
     let store: HistoryStore
-    let ownBuilds: Promise<any RunningBuilds>
+    let own: OwnHome
 
     /// Serves one request.
     ///
@@ -41,14 +41,17 @@ package struct HistoryServer: Sendable {
             try await stream.send([try store.pin(reference, isPinned) ? 1 : 0])
         case .follow(let reference, let created): try await send(logOf: reference, created: created, on: stream)
         case .cancel(let reference):
-            try await ownBuilds.outcome?.get().cancel(reference)
+            try await own.builds.outcome?.get().cancel(reference)
             try await stream.send([1])
+        case .stopOrphans(let reference): try await stream.send([own.stopOrphans(reference) ? 1 : 0])
+        case .addresses:
+            for address in try own.addresses.outcome?.get() ?? [] { try await stream.send(Array(address.utf8)) }
         }
         await stream.finish()
     }
 
     private func send(logOf reference: String, created: Int64, on stream: any PeerStream) async throws {
-        guard let builds = try ownBuilds.outcome?.get() else { throw PeerCallError.ended }
+        guard let builds = try own.builds.outcome?.get() else { throw PeerCallError.ended }
         try await withThrowingTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
             group.addTask {

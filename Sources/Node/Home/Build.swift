@@ -19,6 +19,8 @@ internal import Tasks
 final class Build: BuildHandle {
     let request: BuildRequest
     let progress = BuildProgress()
+    /// Lost when the build moves to another home.
+    let link = AskerLink()
 
     /// Caches outside the cluster that the build reads, each once, and what was made of them.
     private let caches = Mutex<(options: Set<CacheOption>, imports: [CacheImports])>(([], []))
@@ -384,6 +386,11 @@ final class Build: BuildHandle {
     }
 
     func abandon(reason: String) async { await end() }
+
+    func handOver() async {
+        link.lose()
+        await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) drains, and has handed the build over")
+    }
 
     /// Ends the build for a reason of this node's; its client hears it.
     func stop(reason: String) async {

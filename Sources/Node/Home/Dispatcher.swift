@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import ClusterModel
 internal import Executing
 internal import Gossip
@@ -36,6 +37,11 @@ struct Dispatcher: Sendable {
         var shunned: [PeerID]?
         /// Its priority and limit, and the build that it counts against.
         var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
+        /// As in `Execution`.
+        var link: AskerLink?
+        var keyInBuild: CacheKey?
+        /// Hears of the step if it runs at this node.
+        var copies: HomeCopies?
     }
 
     enum Outcome: Sendable {
@@ -52,7 +58,7 @@ struct Dispatcher: Sendable {
     /// What came of one placement.
     private enum Attempt {
         case ended(Outcome)
-        /// It has not begun, and that node has a free slot.
+        /// It has not begun, and that node has a free slot; or that node had it, and drains.
         case givenBack(for: PeerID)
     }
 
@@ -93,7 +99,7 @@ struct Dispatcher: Sendable {
         _ work: Work, _ request: PlacementRequest, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
         let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
-        let avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
+        var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
         var moves = StepMoves(request, avoiding: avoided)
         var work = work
         while let decision = await place(moves.request, avoiding: avoided) {
@@ -106,6 +112,13 @@ struct Dispatcher: Sendable {
             switch attempt {
             case .ended(let outcome): return outcome
             case .givenBack(let node): free = node
+            }
+            if free == decision.node {
+                guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
+                avoided.append(free)
+                let line = "node \(dialer.name(of: free)) drains: the step begins again at another node"
+                work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+                continue
             }
             guard !Task.isCancelled, moves.givenBack(for: free) else { return .lost(decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
@@ -180,12 +193,12 @@ struct Dispatcher: Sendable {
             isDebuggable: work.isDebuggable)
         execution.shunned = work.shunned
         execution.buildPriority = work.terms.terms.priority
+        (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
         do {
             let outcome =
                 node == dialer.selfID
-                ? try await executor.execute(execution, observer(of: work))
-                : try await RemoteExecution(dialer: dialer, parting: executor.parting)
-                    .execute(execution, on: node, observer(of: work))
+                ? try await executeHere(execution, work)
+                : try await executor.remote.execute(execution, on: node, observer(of: work))
             return await finish(work, outcome, on: node)
         } catch {
             guard node != dialer.selfID else {
@@ -194,6 +207,13 @@ struct Dispatcher: Sendable {
             logger.info(
                 "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
             return .ended(.lost(node))
+        }
+    }
+
+    private func executeHere(_ execution: Execution, _ work: Work) async throws -> Execution.Outcome {
+        guard let copies = work.copies else { return try await executor.execute(execution, observer(of: work)) }
+        return try await copies.running(work.keyInBuild ?? work.assignment.key) {
+            try await executor.execute(execution, observer(of: work))
         }
     }
 

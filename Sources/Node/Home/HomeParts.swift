@@ -35,6 +35,8 @@ package struct HomeParts: Sendable {
     /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
     let steps: StepExecutor
     let jobs: Jobs
+    /// Makes the giver of copies for the build with a reference; nil if this node gives none.
+    let resultCopies: @Sendable (String) -> HomeCopies?
     let logger: Logger
 
     /// What the node's operator adds to the provenance of builds.
@@ -43,7 +45,7 @@ package struct HomeParts: Sendable {
     /// Makes the directories of downloads and contexts below the root, if they are not there.
     ///
     /// `platforms` are those that this node runs steps for. Without `copiesContexts` it gives no other node a copy of a
-    /// client's directory, and looks for none.
+    /// client's directory or of a running build's results, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: Jobs, platforms: [Platform],
         givesSecrets: Bool, copiesContexts: Bool, provenanceFields: OperatorFields, logger: Logger
@@ -58,6 +60,7 @@ package struct HomeParts: Sendable {
         self.logger = logger
         self.jobs = jobs
         steps = executing.executor.steps
+        resultCopies = { copiesContexts ? HomeCopies(build: $0, stores: stores, executor: executing.executor) : nil }
 
         let layouts = OCILayoutSource(loader: executing.loader)
         downloads = try HTTPSource(content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads")

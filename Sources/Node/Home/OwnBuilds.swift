@@ -80,7 +80,8 @@ package final class OwnBuilds: BuildBackend {
             SolverShell.Client(
                 session: request.session, entitlements: request.entitlements, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
-                firstRuns: StepPlaces(options: request.attributes), terms: terms))
+                firstRuns: StepPlaces(options: request.attributes), terms: terms, traits: request.client,
+                link: build.link, copies: request.client.hasOtherNodes ? home.resultCopies(request.reference) : nil))
         return build
     }
 

@@ -21,7 +21,9 @@ extension SolverShell {
     func record(of key: CacheKey) async -> FoundRecord? { await records.find(key) }
 
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
-        if let record = await records.find(key) { return handle(.lookedUp(id, key: key, record: record)) }
+        if let record = await records.find(key, asksAll: hasMoved(id)) {
+            return handle(.lookedUp(id, key: key, record: record))
+        }
         // A build that names no cache does not wait until those of another build are read.
         let owners = owners(of: id)
         let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }

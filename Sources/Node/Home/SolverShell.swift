@@ -26,6 +26,11 @@ package actor SolverShell {
         /// Where its steps ran before, so that others run them now.
         var firstRuns = StepPlaces()
         var terms = BuildTerms()
+        var traits = ClientTraits()
+        /// Tells steps that the build has moved to another home.
+        var link: AskerLink?
+        /// Lets the results that are made here outlive this node.
+        var copies: HomeCopies?
     }
 
     private(set) var solver = Solver()
@@ -363,6 +368,10 @@ package actor SolverShell {
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
         if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }
+        if let record = await prepareForMoves(&work, client) {
+            guard !Task.isCancelled else { return }
+            return handle(.finished(id, record.result, .merged(with: record.result.holders.first ?? dialer.selfID)))
+        }
         let outcome = await dispatcher.run(work) { node in await self.handle(.placed(id, on: node)) }
         guard !Task.isCancelled else { return }
         switch outcome {

@@ -80,7 +80,7 @@ package final class Node: Sendable {
         }
 
         history = try Self.history(
-            settings, root.stores, fetcher: executing.fetcher, cluster: peers.cluster, jobs: jobs, logger)
+            settings, root.stores, executing, namesNodes: givesSecrets, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
@@ -104,14 +104,15 @@ package final class Node: Sendable {
     }
 
     private static func history(
-        _ settings: NodeParameters, _ stores: NodeStores, fetcher: LayerFetcher, cluster: ClusterShell, jobs: Jobs,
-        _ logger: Logger
+        _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
+        cluster: ClusterShell, jobs: Jobs, _ logger: Logger
     ) throws -> ClusterHistory {
         let store = try HistoryStore(
             root: stores.root + "/history",
             limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
-        return ClusterHistory(store: store, dialer: cluster, jobs: jobs, logger: logger) {
-            [blobs = stores.blobs] document in
+        let own = OwnHome(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
+        return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
+            [blobs = stores.blobs, fetcher = executing.fetcher] document in
             let use = blobs.use()
             defer { use.end() }
             // Another node may have made the image, where its layers are.

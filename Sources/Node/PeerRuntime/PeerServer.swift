@@ -66,7 +66,7 @@ struct PeerServer: Sendable {
             return
         }
         do {
-            try await drains.own.work.during(service, on: stream) { try await serve(service, from: peer, stream) }
+            try await drains.own.work.during(service) { try await serve(service, from: peer, stream) }
         } catch {
             calls.note(
                 .failure(service, peer), logger, .debug, "a call of a peer failed",
@@ -98,7 +98,7 @@ struct PeerServer: Sendable {
         case .digests: try await digests.serve(stream)
         case .gossip: try await cluster.serveExchange(stream)
         case .keys: try await keys.serve(stream)
-        case .mounts: try await executing.mounts.serve(stream, from: peer)
+        case .mounts: try await executing.mounts.serve(stream, from: peer) { cluster.isDraining }
         case .history: try await history.serve(stream)
         case .directories: try await copies.serve(stream, from: peer)
         case .usage: try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)

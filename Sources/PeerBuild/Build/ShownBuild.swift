@@ -22,6 +22,7 @@ struct ShownBuild {
                 }
             }
             return try await BuildRun.run(request, atAnyOf: addresses, tls: tls) { address, error in
+                if error is HandedOver { return Terminal.printError("peerbuild: \(error)") }
                 let reason = (error as? BuildFailure)?.message ?? "\(error)"
                 Terminal.printError(
                     "peerbuild: the node at \(address) is gone (\(reason)); the build goes on at the next one")

@@ -23,6 +23,9 @@ package struct MountStamp: Hashable, Sendable {
     /// Of two stamps the greater one is newer.
     var rank: (UInt64, UInt64) { (generation, number) }
 
+    /// Whether content with this stamp replaces content with the other one.
+    package func isNewer(than other: MountStamp) -> Bool { rank > other.rank }
+
     func encode(to writer: inout ByteWriter) {
         for word in [generation, number, renewal] { writer.append(word) }
         writer.append(milliseconds)

@@ -26,6 +26,8 @@ package struct DrainCourse: Sendable {
         case copy
         /// End the steps of other homes, which place them anew.
         case moveSteps
+        /// Ask clients to take their builds to another node.
+        case handOver
         /// `isLate`: the limit has ended the drain.
         case end(isLate: Bool)
     }
@@ -34,6 +36,8 @@ package struct DrainCourse: Sendable {
     private static let pause = Duration.seconds(2)
     /// Steps move a fifth of the limit before it, and at most so long: the last results need that time.
     private static let reserveMax = Duration.seconds(5)
+    /// Builds move after half of the limit, and at most so long: those that end sooner need not send their files again.
+    private static let handOverDelayMax = Duration.seconds(10)
 
     private let limit: Duration
     private var lastCopying: Duration?
@@ -51,7 +55,8 @@ package struct DrainCourse: Sendable {
         if madeBeforeQuietPass != nil, !sight.isCopying { return [.end(isLate: false)] }
         // Without a taker a step would only begin again at a node that drains too.
         let movesSteps = sight.steps > 0 && sight.hasTakers && elapsed >= limit - min(limit / 5, Self.reserveMax)
-        let moves: [Order] = movesSteps ? [.moveSteps] : []
+        var moves: [Order] = movesSteps ? [.moveSteps] : []
+        if sight.builds > 0, sight.hasTakers, elapsed >= min(limit / 2, Self.handOverDelayMax) { moves += [.handOver] }
         guard elapsed < limit else { return moves + [.end(isLate: true)] }
         let isDue = lastCopying.map { elapsed - $0 >= Self.pause } ?? true
         guard !sight.isCopying, isQuiet || isDue else { return moves }

@@ -36,4 +36,12 @@ package struct StepMoves: Sendable {
         request.assignment.node = node
         return count <= Self.movesMax
     }
+
+    /// The step came back from a `node` that drains, and is placed freely; false when it had to stay.
+    package mutating func evicted(from node: PeerID) -> Bool {
+        count += 1
+        request.assignment.node = nil
+        shunned.append(node)
+        return count <= Self.movesMax
+    }
 }

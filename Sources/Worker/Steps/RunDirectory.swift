@@ -10,7 +10,10 @@ struct RunDirectory {
     /// Where the runtime keeps its state.
     var runtimeState: String { "\(path)/state" }
 
-    private static let groupFile = "cgroup"
+    private let warden = StepWarden()
+
+    /// In the directory of a step: the path of its control groups.
+    static let groupFile = "cgroup"
     /// How long start-up waits for what a crash left to die.
     private static let cleanupRounds = 500
 
@@ -31,6 +34,7 @@ struct RunDirectory {
 
     /// Makes the directory of one step and notes its control group for a start after a crash.
     func makeBundle(_ id: String, groups: ControlGroups) throws(SystemError) -> String {
+        warden.watch(path)
         let bundle = "\(path)/\(id)"
         try makeDirectory(bundle)
         try Self.write(Array(groups.path.utf8), to: "\(bundle)/\(Self.groupFile)")
@@ -48,6 +52,7 @@ struct RunDirectory {
 
     /// Unmounts the tmpfs.
     func close() {
+        warden.dismiss()
         umount2(path, Int32(MNT_DETACH))
         rmdir(path)
     }

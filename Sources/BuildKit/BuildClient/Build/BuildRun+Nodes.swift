@@ -14,7 +14,7 @@ extension BuildRun {
     /// The request is made again as it was, under the same reference: its steps that ran elsewhere are found there, or joined,
     /// and the node asks only for files that have no copy in the cluster.
     ///
-    /// `lost` hears of each node that died, and how that showed.
+    /// `lost` hears of each node that died, and how that showed; or that drains, with `HandedOver`.
     ///
     /// - Throws: what the build failed with; `UnreachableError` when no node answers.
     package static func run(
@@ -23,13 +23,31 @@ extension BuildRun {
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
         let reference = randomID()
+        let hasMoved = Mutex(false)
+        var turns = addresses
         do {
-            return try await inTurns(at: addresses, tls: tls, lost: lost) { connection in
-                try await BuildRun(request, on: connection, reference: reference).run(report)
+            while true {
+                do {
+                    return try await inTurns(at: turns, tls: tls, lost: lost) { [count = turns.count] connection in
+                        var run = BuildRun(request, on: connection, reference: reference)
+                        run.traits = ["keeps-reference"]
+                        if count > 1 { run.traits.append("has-other-nodes") }
+                        if hasMoved.withLock({ exchange(&$0, with: true) }) { run.traits.append("has-moved") }
+                        if request.detachment != nil { run.traits.append("detached") }
+                        return try await Handover(reference: reference, home: connection, given: addresses, tls: tls)
+                            .during { [run] in try await run.run(report) }
+                    }
+                } catch let move as HandedOver {
+                    lost(move.from, move)
+                    // The old address comes last: its node may be back by then, or others stand behind it.
+                    turns =
+                        [move.to] + Self.turns(after: move.from, in: addresses).filter { $0 != move.to } + [move.from]
+                }
             }
         } catch var failure as BuildFailure where failure.isConnectionLost {
             failure.message +=
                 "; give the command again with a live node in --addr, which reuses the steps of the other nodes"
+                + " (those that still run wait 2 minutes for it, and begin anew later)"
             if addresses.count == 1 { failure.message += ". With several addresses a build goes on by itself" }
             throw failure
         }
@@ -90,6 +108,7 @@ extension BuildRun {
 
     private static func isGone(_ address: NodeAddress, _ error: any Error) async -> Bool {
         if (error as? BuildFailure)?.isConnectionLost == true || error is UnreachableError { return true }
+        if error is HandedOver { return false }
         // Whatever has become of the node since, nobody wants the build.
         if (error as? BuildFailure)?.isCancelledByCommand == true { return false }
         do {

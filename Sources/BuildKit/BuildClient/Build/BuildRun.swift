@@ -20,12 +20,15 @@ package struct BuildRun: Sendable {
     /// Seconds without an event after which the end of progress is not waited for any longer.
     private static let progressEndSeconds = 5.0
     private static let buildIDKey = "buildkit-controlapi-buildid"
+    private static let traitsKey = "peerbuild-client"
     private static let idLength = 25
 
     private let connection: NodeConnection
     private let request: BuildRequest
     /// Names this build at the node.
     package let reference: String
+    /// Tells the node how the build may outlive it.
+    var traits: [String] = []
 
     package init(_ request: BuildRequest, on connection: NodeConnection, reference: String = randomID()) {
         self.request = request
@@ -132,7 +135,10 @@ package struct BuildRun: Sendable {
         if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements.map(Self.rule) }
         message.cache.exports = request.cacheExports.map(Self.entry)
         message.cache.imports = request.cacheImports.map(Self.entry)
-        return try await connection.control.solve(message, options: NodeConnection.options).exporterResponse
+        var metadata = Metadata()
+        for trait in traits { metadata.addString(trait, forKey: Self.traitsKey) }
+        return try await connection.control.solve(message, metadata: metadata, options: NodeConnection.options)
+            .exporterResponse
     }
 
     private static func rule(_ replacement: BuildRequest.SourceReplacement) -> Moby_Buildkit_V1_Sourcepolicy_Rule {

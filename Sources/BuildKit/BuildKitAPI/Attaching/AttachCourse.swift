@@ -16,6 +16,14 @@ package struct AttachCourse: Sendable {
         case ended(created: Int64)
         /// Ended by a node that stopped, that long ago.
         case interrupted(created: Int64, ago: Duration)
+
+        /// Whether steps of the build may run though no live node leads it.
+        var isWithoutHome: Bool {
+            switch self {
+            case .nothing, .interrupted: true
+            case .running, .ended: false
+            }
+        }
     }
 
     package enum Step: Hashable, Sendable {

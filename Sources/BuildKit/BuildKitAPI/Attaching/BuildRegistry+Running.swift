@@ -11,5 +11,8 @@ extension BuildRegistry: RunningBuilds {
         try await build.waitUntilEnded()
     }
 
-    func cancel(_ reference: String) async { try? await build(reference, within: .zero).cancel() }
+    func cancel(_ reference: String) async {
+        noteCancelled(reference)
+        try? await build(reference, within: .zero).cancel()
+    }
 }

@@ -18,8 +18,28 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     private static let refusal = "the build's home gives no log, and may be of an older version; waiting for its end"
 
     let history: any BuildHistory
-    let running: any RunningBuilds
+    let own: BuildRegistry
+    /// Nil where there are only the builds of this server.
+    let cluster: (any ClusterBuilds)?
+    let door: ClientDoor
     let shutdown: ServerShutdown
+
+    private var running: any RunningBuilds { cluster ?? own }
+
+    func handOver(
+        request: Peerbuild_V1_HandOverRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_HandOverResponse {
+        var response = Peerbuild_V1_HandOverResponse()
+        if request.leaves {
+            try await own.build(request.ref, within: .zero).handOver()
+        } else if door.sendsBuildsOn {
+            response.wanted = true
+            for (id, address) in await cluster?.otherHomes() ?? [] {
+                response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
+            }
+        }
+        return response
+    }
 
     func attach(
         request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext
@@ -57,6 +77,11 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             let start = ContinuousClock.now
             while true {
                 let (sight, record) = try await look(at: request.ref)
+                if sight.isWithoutHome, await cluster?.stopOrphans(of: request.ref) == true {
+                    // The nodes turn its client away if that comes back.
+                    await running.cancel(request.ref)
+                    return .init()
+                }
                 switch course.next(sight, now: .now - start) {
                 case .follow:
                     guard .now - start < AttachCourse.movingPatience + Self.endingPatience else {

@@ -18,6 +18,7 @@ final class ActiveBuild: Sendable {
         /// By the id that the client chose; the backend releases what is left when the build ends.
         var containers: [String: any BuildContainer] = [:]
         var hasEnded = false
+        var isHandedOver = false
         var recording: HistoryRecording?
     }
 
@@ -67,6 +68,15 @@ final class ActiveBuild: Sendable {
     func cancel() { cancellation.fulfil(()) }
 
     var isCancelled: Bool { cancellation.outcome != nil }
+
+    /// Ends the build here, as its client takes it to another node.
+    func handOver() async throws {
+        let handle = try await handle
+        state.withLock { $0.isHandedOver = true }
+        await handle.handOver()
+    }
+
+    var isHandedOver: Bool { state.withLock { $0.isHandedOver } }
 
     /// Runs the build's `work` until `cancel` is called; a build that has succeeded by then stays so.
     func unlessCancelled<Value: Sendable>(_ work: @escaping @Sendable () async throws -> Value) async throws -> Value {

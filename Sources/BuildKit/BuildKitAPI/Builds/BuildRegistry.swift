@@ -1,4 +1,5 @@
 internal import GRPCCore
+internal import Synchronization
 
 /// The builds of this node by the reference that their client chose.
 ///
@@ -13,7 +14,10 @@ final class BuildRegistry: Sendable {
     static let solveDelay = Duration.milliseconds(500)
     /// How long a finished build can still be asked for its status.
     static let afterlife = Duration.seconds(10)
+    /// Cancelled builds that are remembered: their clients may be on the way here from a home that has died.
+    private static let cancelledMax = 256
 
+    private let cancelled = Mutex<[String]>([])
     private let builds = Arrivals<ActiveBuild>()
     /// Ended builds in the order in which they ended, each with the time until which it is kept.
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
@@ -29,6 +33,13 @@ final class BuildRegistry: Sendable {
             throw RPCError(code: .alreadyExists, message: "build \(build.reference) is under way already")
         }
     }
+
+    /// Remembers that somebody has cancelled a build of any home.
+    func noteCancelled(_ reference: String) {
+        cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
+    }
+
+    func wasCancelled(_ reference: String) -> Bool { cancelled.withLock { $0.contains(reference) } }
 
     /// Forgets a build that has ended, but not at once: a late `Status` still gets everything.
     func remove(_ build: ActiveBuild, after delay: Duration) { retired.yield((build, .now + delay)) }

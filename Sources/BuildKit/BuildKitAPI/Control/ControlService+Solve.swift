@@ -10,6 +10,7 @@ extension ControlService {
     func solve(
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
+        let client = ClientTraits(words: Array(request.metadata[stringValues: ClientTraits.header]))
         let request = request.message
         guard !request.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
         let build = ActiveBuild(
@@ -20,7 +21,7 @@ extension ControlService {
             // Only a build that is known ends its status at once.
             try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
-                try await build.unlessCancelled { try await solve(request, as: build) }
+                try await build.unlessCancelled { try await solve(request, of: client, as: build) }
             }
             await build.recording?.finish(nil)
             finish(build, with: CancellationError())
@@ -28,14 +29,15 @@ extension ControlService {
         } catch {
             logger.debug("build failed", metadata: ["ref": "\(request.ref)", "error": "\(error)"])
             // Not in the part that ends with the client: a cancelled build has a record too.
-            await build.recording?.finish(error, isInterrupted: shutdown.hasBegun && !build.isCancelled)
+            let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
+            await build.recording?.finish(error, isInterrupted: isInterrupted)
             finish(build, with: error)
             throw BuildFailure.rpcError(for: error)
         }
     }
 
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, as build: ActiveBuild
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, as build: ActiveBuild
     ) async throws -> [String: String] {
         var wanted = BuildRequest(reference: request.ref)
         if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
@@ -53,6 +55,7 @@ extension ControlService {
             wanted.cacheImports.append(cache)
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
+        wanted.client = client
         wanted.isInternal = request.internal
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
@@ -61,6 +64,10 @@ extension ControlService {
             wanted, frontend: request.frontend, handle, in: history, logger: logger)
         if let recording { build.record(recording) }
         do {
+            if client.hasMoved, builds.wasCancelled(request.ref) {
+                build.cancel()
+                throw CancellationError()
+            }
             let result = try await body(of: request, build: build, handle: handle)
             recording?.note(result)
             // The client may look at the result before it says where that goes.

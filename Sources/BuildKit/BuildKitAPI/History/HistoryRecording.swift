@@ -16,6 +16,8 @@ final class HistoryRecording: Sendable {
     ///
     /// The client's answer waits for the record: clients read it right after.
     static let partLimit = Duration.seconds(5)
+    /// From this many nanoseconds on, somebody may have attached to a build, and the wait for a copy is little beside it.
+    private static let longBuild: Int64 = 1_000_000_000
     /// Events that are written at once.
     private static let eventsAtOnce = 1_024
     /// In the record's `exporterResponse`: the build failed as its home stopped, so its client may go on at another one.
@@ -24,6 +26,7 @@ final class HistoryRecording: Sendable {
     private let build: any BuildHandle
     private let history: any BuildHistory
     private let logger: Logger
+    private let isDetached: Bool
     private let started: Moby_Buildkit_V1_BuildHistoryRecord
     /// When the build began, in nanoseconds since 1970.
     let created: Int64
@@ -53,6 +56,7 @@ final class HistoryRecording: Sendable {
         self.build = build
         self.history = history
         self.logger = logger
+        isDetached = request.client.isDetached
         let created = UnixTime.now()
         self.created = created
         started = .with {
@@ -93,7 +97,12 @@ final class HistoryRecording: Sendable {
             entry.blobs = draft.blobs
             // A record that is too long in spite of all limits is kept as it began.
             entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
-            try await history.finish(entry)
+            // A client that has its answer takes the build to no other home: only the record is left for `attach`.
+            if !isInterrupted, isDetached || completed - created >= Self.longBuild {
+                try await history.finishWithCopy(entry)
+            } else {
+                try await history.finish(entry)
+            }
         } catch { warn("the build", error) }
     }
 

@@ -59,9 +59,9 @@ package final class APIServer: Sendable {
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(door: door),
             ClusterService(cluster: cluster),
-            BuildsService(history: history, running: running ?? builds, shutdown: shutdown),
+            BuildsService(history: history, own: builds, cluster: running, door: door, shutdown: shutdown),
         ]
-        running?.include(builds)
+        running?.include(builds, at: sockets.map(\.address.description))
         self.builds = builds
         self.shutdown = shutdown
         self.servers = transports.map {

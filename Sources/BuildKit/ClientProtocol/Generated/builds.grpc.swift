@@ -22,6 +22,19 @@ package enum Peerbuild_V1_Builds: Sendable {
     package static let descriptor = GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds")
     /// Namespace for method metadata.
     package enum Method: Sendable {
+        /// Namespace for "HandOver" metadata.
+        package enum HandOver: Sendable {
+            /// Request type for "HandOver".
+            package typealias Input = Peerbuild_V1_HandOverRequest
+            /// Response type for "HandOver".
+            package typealias Output = Peerbuild_V1_HandOverResponse
+            /// Descriptor for "HandOver".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "HandOver",
+                type: .unary
+            )
+        }
         /// Namespace for "Attach" metadata.
         package enum Attach: Sendable {
             /// Request type for "Attach".
@@ -50,6 +63,7 @@ package enum Peerbuild_V1_Builds: Sendable {
         }
         /// Descriptors for all methods in the "peerbuild.v1.Builds" service.
         package static let descriptors: [GRPCCore.MethodDescriptor] = [
+            HandOver.descriptor,
             Attach.descriptor,
             Cancel.descriptor
         ]
@@ -78,6 +92,24 @@ extension Peerbuild_V1_Builds {
     /// Where possible, prefer using the stricter, less-verbose ``ServiceProtocol``
     /// or ``SimpleServiceProtocol`` instead.
     package protocol StreamingServiceProtocol: GRPCCore.RegistrableRPCService {
+        /// Handle the "HandOver" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Asked from time to time by a client that can take its build to another node.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_HandOverRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_HandOverResponse` messages.
+        func handOver(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_HandOverRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_HandOverResponse>
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -123,6 +155,24 @@ extension Peerbuild_V1_Builds {
     /// the ``SimpleServiceProtocol``. If you need fine grained control over your RPCs then
     /// use ``StreamingServiceProtocol``.
     package protocol ServiceProtocol: Peerbuild_V1_Builds.StreamingServiceProtocol {
+        /// Handle the "HandOver" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Asked from time to time by a client that can take its build to another node.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_HandOverResponse` message.
+        func handOver(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_HandOverRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_HandOverResponse>
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -166,6 +216,24 @@ extension Peerbuild_V1_Builds {
     /// doesn't provide access to request or response metadata. If you need access to these
     /// then use ``ServiceProtocol`` instead.
     package protocol SimpleServiceProtocol: Peerbuild_V1_Builds.ServiceProtocol {
+        /// Handle the "HandOver" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Asked from time to time by a client that can take its build to another node.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_HandOverRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_HandOverResponse` to respond with.
+        func handOver(
+            request: Peerbuild_V1_HandOverRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_HandOverResponse
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -210,6 +278,17 @@ extension Peerbuild_V1_Builds {
 extension Peerbuild_V1_Builds.StreamingServiceProtocol {
     package func registerMethods<Transport>(with router: inout GRPCCore.RPCRouter<Transport>) where Transport: GRPCCore.ServerTransport {
         router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.HandOver.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_HandOverRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_HandOverResponse>(),
+            handler: { request, context in
+                try await self.handOver(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Builds.Method.Attach.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_AttachRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_AttachEvent>(),
@@ -237,6 +316,17 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
 // Default implementation of streaming methods from 'StreamingServiceProtocol'.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.ServiceProtocol {
+    package func handOver(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_HandOverRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_HandOverResponse> {
+        let response = try await self.handOver(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
     package func attach(
         request: GRPCCore.StreamingServerRequest<Peerbuild_V1_AttachRequest>,
         context: GRPCCore.ServerContext
@@ -263,6 +353,19 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
 // Default implementation of methods from 'ServiceProtocol'.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.SimpleServiceProtocol {
+    package func handOver(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_HandOverRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_HandOverResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_HandOverResponse>(
+            message: try await self.handOver(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
     package func attach(
         request: GRPCCore.ServerRequest<Peerbuild_V1_AttachRequest>,
         context: GRPCCore.ServerContext
@@ -303,6 +406,29 @@ extension Peerbuild_V1_Builds {
     /// You don't need to implement this protocol directly, use the generated
     /// implementation, ``Client``.
     package protocol ClientProtocol: Sendable {
+        /// Call the "HandOver" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Asked from time to time by a client that can take its build to another node.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_HandOverRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_HandOverResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func handOver<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_HandOverRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_HandOverRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_HandOverResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_HandOverResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
         /// Call the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -364,6 +490,40 @@ extension Peerbuild_V1_Builds {
         ///   - client: A `GRPCCore.GRPCClient` providing a communication channel to the service.
         package init(wrapping client: GRPCCore.GRPCClient<Transport>) {
             self.client = client
+        }
+
+        /// Call the "HandOver" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Asked from time to time by a client that can take its build to another node.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_HandOverRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_HandOverResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func handOver<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_HandOverRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_HandOverRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_HandOverResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_HandOverResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.HandOver.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
         }
 
         /// Call the "Attach" method.
@@ -437,6 +597,35 @@ extension Peerbuild_V1_Builds {
 // Helpers providing default arguments to 'ClientProtocol' methods.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.ClientProtocol {
+    /// Call the "HandOver" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Asked from time to time by a client that can take its build to another node.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_HandOverRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func handOver<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_HandOverRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_HandOverResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.handOver(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_HandOverRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_HandOverResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
     /// Call the "Attach" method.
     ///
     /// > Source IDL Documentation:
@@ -497,6 +686,39 @@ extension Peerbuild_V1_Builds.ClientProtocol {
 // Helpers providing sugared APIs for 'ClientProtocol' methods.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.ClientProtocol {
+    /// Call the "HandOver" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Asked from time to time by a client that can take its build to another node.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func handOver<Result>(
+        _ message: Peerbuild_V1_HandOverRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_HandOverResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_HandOverRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.handOver(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
     /// Call the "Attach" method.
     ///
     /// > Source IDL Documentation:

@@ -67,7 +67,7 @@ package struct CopyTaker: Sendable {
         var answer = Peerbuild_Peer_V1_CopyAnswer()
         do {
             if records.local(record.key) == nil {
-                answer.bytes = try await pull(record, from: giver, into: held)
+                answer.bytes = try await pull(record, from: giver, bytesMax: offer.bytesMax, into: held)
             }
             try await keep(record, aliases)
         } catch {
@@ -79,11 +79,16 @@ package struct CopyTaker: Sendable {
     }
 
     /// Brings the layers here, and the blobs that images know them by; returns the bytes of the layers that were missing.
-    private func pull(_ record: CacheRecord, from giver: PeerID, into held: HeldLayers) async throws -> Int64 {
+    private func pull(
+        _ record: CacheRecord, from giver: PeerID, bytesMax: Int64, into held: HeldLayers
+    ) async throws -> Int64 {
         let chains = record.outputs.compactMap(\.self)
         var seen: Set<Digest> = []
         let missing = chains.flatMap(\.layers).filter { seen.insert($0.id).inserted && !held.hold([$0.id]) }
         guard !missing.isEmpty else { return 0 }
+        guard bytesMax <= 0 || missing.totalBytes <= bytesMax else {
+            throw VertexFailure("it lacks \(missing.totalBytes) bytes, more than the result is worth")
+        }
         guard await disk.makeRoom(forCopyOf: missing.totalBytes) else { throw NoRoom() }
         for chain in chains {
             let tree = Assignment.Input(chain: chain, holders: [giver])

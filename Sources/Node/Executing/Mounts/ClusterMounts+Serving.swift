@@ -10,8 +10,8 @@ extension ClusterMounts {
     /// Looks between two signs of life: several of those fit in `MountPeers.silenceLimit`.
     private static let looksPerSign = 25
 
-    /// Serves one stream of the service `mounts`.
-    package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+    /// Serves one stream of the service `mounts`; `isDraining` tells whether this node may leave.
+    package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
         guard let bytes = try await MountPeers.next(on: stream) else { throw PeerCallError.ended }
         let (name, message) = try MountMessage.decode(bytes)
         switch message {
@@ -23,7 +23,15 @@ extension ClusterMounts {
         case .spare(let spare):
             // A node of another architecture has another name for it.
             if MountPeers.name(of: spare.key) == name { spares.accept(spare, from: peer, into: self) }
-        case .committing, .offers: throw PeerCallError.malformed("an answer instead of a question")
+        case .keep(let spare):
+            var refusal = MountPeers.name(of: spare.key) == name ? "" : "it has another architecture"
+            if refusal.isEmpty, !isDraining() {
+                do { try await spares.keep(spare, from: peer, self) } catch { refusal = "\(error)" }
+            }
+            // After the version is here: a drain that begins later finds it, and gives it on.
+            if isDraining() { refusal = "it is draining" }
+            try await stream.send(MountMessage.kept(refusal: refusal).encoded(about: name))
+        case .committing, .offers, .kept: throw PeerCallError.malformed("an answer instead of a question")
         }
         await stream.finish()
     }

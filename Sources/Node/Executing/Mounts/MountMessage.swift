@@ -12,9 +12,15 @@ enum MountMessage: Hashable, Sendable {
     case doubt(Digest)
     /// Take a copy of this version if you have time and room; nothing answers.
     case spare(MountSpares.Spare)
+    /// I am about to leave: keep this version; `kept` answers.
+    case keep(MountSpares.Spare)
+    /// Empty when the node has that version or a newer one, and stays; else the reason why not.
+    case kept(refusal: String)
     /// A version is being made.
     case committing
     case offers([MountOffer])
+
+    private static let refusalBytesMax = 1_024
 
     func encoded(about mount: Digest) -> [UInt8] {
         var writer = ByteWriter()
@@ -27,8 +33,11 @@ enum MountMessage: Hashable, Sendable {
         case .doubt(let layer):
             writer.append(UInt8(3))
             writer.append(contentsOf: layer.bytes)
-        case .spare(let spare):
-            writer.append(UInt8(6))
+        case .kept(let refusal):
+            writer.append(UInt8(111))
+            writer.appendBlock(refusal.utf8.prefix(Self.refusalBytesMax))
+        case .spare(let spare), .keep(let spare):
+            writer.append(UInt8(self == .spare(spare) ? 6 : 110))
             writer.append(text: spare.key)
             writer.append(text: spare.id)
             spare.version.encode(to: &writer)
@@ -60,16 +69,23 @@ enum MountMessage: Hashable, Sendable {
                 offers.append(MountOffer(try MountVersion(from: &reader), at: holder))
             }
             message = .offers(offers)
-        case 6:
-            // It becomes a part of a path.
-            let key = try reader.readText("key", limit: 2 * Digest.byteCount)
-            guard Digest(hex: key) != nil else { throw .invalid(field: "key") }
-            let id = try reader.readText("id", limit: KeptMount.idBytesMax)
-            message = .spare(.init(key: key, id: id, version: try MountVersion(from: &reader)))
+        case 6: message = .spare(try spare(&reader))
+        case 110: message = .keep(try spare(&reader))
+        case 111:
+            let refusal = try reader.readBlock("refusal", limit: refusalBytesMax)
+            message = .kept(refusal: String(decoding: refusal, as: UTF8.self))
         default: throw .invalid(field: "message about a cache mount")
         }
         try reader.finish()
         return (mount, message)
+    }
+
+    private static func spare(_ reader: inout ByteReader) throws(CodecError) -> MountSpares.Spare {
+        // It becomes a part of a path.
+        let key = try reader.readText("key", limit: 2 * Digest.byteCount)
+        guard Digest(hex: key) != nil else { throw .invalid(field: "key") }
+        let id = try reader.readText("id", limit: KeptMount.idBytesMax)
+        return .init(key: key, id: id, version: try MountVersion(from: &reader))
     }
 
     private static func digest(_ reader: inout ByteReader) throws(CodecError) -> Digest {

@@ -82,7 +82,7 @@ final class MountPeers: Sendable {
     }
 
     /// Nil when the time is over.
-    private func open(_ message: MountMessage, about mount: Digest, to peer: PeerID) async throws -> (any PeerStream)? {
+    func open(_ message: MountMessage, about mount: Digest, to peer: PeerID) async throws -> (any PeerStream)? {
         try await withTimeLimit(Self.silenceLimit) { [dialer] in
             let stream = try await dialer.open(.mounts, to: peer)
             do { try await stream.send(message.encoded(about: mount)) } catch {

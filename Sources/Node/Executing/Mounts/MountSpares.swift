@@ -104,6 +104,33 @@ final class MountSpares: Sendable {
         guard wants(spare, mounts), 2 * layer.bytes <= free / Self.roomPart,
             await !copies.disk.lacksRoom(for: 2 * layer.bytes)
         else { return }
+        try await install(spare, from: holder, mounts) { _ in wants(spare, mounts) }
+    }
+
+    /// Takes the version of a node that leaves, at once, unless this node has it or a newer one.
+    ///
+    /// - Throws: why this node has neither afterwards.
+    func keep(_ spare: Spare, from holder: PeerID, _ mounts: ClusterMounts) async throws {
+        let (name, stamp) = (MountPeers.name(of: spare.key), spare.version.stamp)
+        var isKept: Bool { mounts.offers(of: name).contains { !stamp.isNewer(than: $0.version.stamp) } }
+        guard mounts.settings.isShared(spare.id) else { throw VertexFailure("--local-cache-mount names the mount") }
+        guard !isKept else { return }
+        guard await mounts.copies.disk.makeRoom(forCopyOf: 2 * spare.version.layer.bytes) else {
+            throw VertexFailure("its disk has no room")
+        }
+        try await install(spare, from: holder, mounts) { state in
+            state.isIdle && state.isBetter(stamp, for: MountState.Step(build: 0, isLocked: true))
+        }
+        await mounts.peers.tell(mounts.offers(of: name).first?.version, of: name)
+        await mounts.tidyAside()
+        guard isKept else { throw VertexFailure("a step uses the mount there") }
+    }
+
+    /// Fetches a version, and makes a directory of it if that `isWanted` then.
+    private func install(
+        _ spare: Spare, from holder: PeerID, _ mounts: ClusterMounts, isWanted: (MountState) -> Bool
+    ) async throws {
+        let (copies, layer) = (mounts.copies, spare.version.layer)
         let held = HeldLayers(copies.fetcher.snapshots)
         defer {
             held.release()
@@ -117,7 +144,7 @@ final class MountSpares: Sendable {
         defer { giveBack() }
         let mount = mounts.mount(of: directory)
         try await mount.inTurn {
-            guard wants(spare, mounts) else { return }
+            guard isWanted(mount.facts.state) else { return }
             mount.change { $0.id = spare.id }
             try await copies.restore(spare.version, into: mount, verifies: !isVerified)
             KeptDirectory(path: directory.path).noteUse(

@@ -8,13 +8,18 @@ struct DrainWords {
     /// The things that a stop would cost now.
     private let remains: [String]
     private let tally: CopyGiver.Tally
+    /// Why something has no copy.
+    private let obstacle: String?
 
-    init(node: String, _ sight: DrainCourse.Sight, _ tally: CopyGiver.Tally) {
+    init(node: String, _ sight: DrainCourse.Sight, _ results: CopyGiver, _ mounts: MountGiver) async {
         self.node = node
+        let (tally, mountsLeft, mountObstacle) = await (results.tally, mounts.left, mounts.obstacle)
         self.tally = tally
+        obstacle = tally.left > 0 ? tally.obstacle : mountsLeft > 0 ? mountObstacle : nil
         remains = [
             (sight.builds, "build", ""), (sight.steps, "step", ""),
             (tally.left, "result", " without a copy on a node in service"),
+            (mountsLeft, "cache mount", " without a copy on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
 
@@ -34,7 +39,7 @@ struct DrainWords {
         }
         var text = "node \(node) is not drained" + (limit.map { " after \($0.components.seconds) s" } ?? "")
         text += remains.isEmpty ? ": it may have only copies of results" : ": it has " + remains.joined(separator: ", ")
-        if tally.left > 0, let obstacle = tally.obstacle { text += " (\(obstacle))" }
+        if let obstacle { text += " (\(obstacle))" }
         return DrainNews(.incomplete, text)
     }
 }

@@ -58,15 +58,16 @@ final class NodeDrain: Sendable {
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
             dialer: peers.cluster)
         let limit = limit ?? self.limit
-        let (sight, isLate) = try await follow(limit, giver, tell)
-        try await tell(DrainWords(node: name, sight, await giver.tally).last(after: isLate ? limit : nil))
+        let mounts = MountGiver(executing.mounts)
+        let (sight, isLate) = try await follow(limit, giver, mounts, tell)
+        try await tell(await DrainWords(node: name, sight, giver, mounts).last(after: isLate ? limit : nil))
     }
 
     private enum Wakening { case look, passEnded }
 
     /// Returns the last sight, and whether the limit has ended the drain.
     private func follow(
-        _ limit: Duration, _ giver: CopyGiver, _ tell: Listener
+        _ limit: Duration, _ giver: CopyGiver, _ mounts: MountGiver, _ tell: Listener
     ) async throws -> (DrainCourse.Sight, isLate: Bool) {
         try await withThrowingTaskGroup(of: Wakening.self) { group in
             defer { group.cancelAll() }
@@ -79,18 +80,20 @@ final class NodeDrain: Sendable {
                 for order in course.orders(for: sight, after: .now - began) {
                     switch order {
                     case .end(let isLate): return (sight, isLate)
-                    case .moveSteps: work.moveSteps()
+                    case .moveSteps: executing.executor.evictions.evict()
+                    case .handOver: door.sendsBuildsOn = true
                     case .copy:
                         isCopying = true
                         group.addTask {
                             await giver.pass()
+                            await mounts.pass()
                             return .passEnded
                         }
                     }
                 }
                 if .now - told >= Self.newsPeriod {
                     told = .now
-                    try await tell(DrainWords(node: name, sight, await giver.tally).underWay)
+                    try await tell(await DrainWords(node: name, sight, giver, mounts).underWay)
                 }
                 if wakening == .look {
                     group.addTask {

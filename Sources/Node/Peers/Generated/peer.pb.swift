@@ -191,6 +191,9 @@ package nonisolated struct Peerbuild_Peer_V1_CopyOffer: Sendable {
 
   package var name: String = String()
 
+  /// The copy is not worth more than so many bytes of layers that the taker lacks; 0 for no limit.
+  package var bytesMax: Int64 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -493,7 +496,8 @@ package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
   fileprivate var _chain: Peerbuild_Peer_V1_Chain? = nil
 }
 
-/// Service "execute": run one vertex. Cancelled by resetting the stream.
+/// Service "execute": run one vertex. Cancelled by resetting the stream. Any message after the request says that the build
+/// moves to another home: the step goes on as if the link had broken.
 package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -589,6 +593,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   package var priority: Int32 {
     get {_storage._priority}
     set {_uniqueStorage()._priority = newValue}
+  }
+
+  /// For a step that ignores the cache: its key within its build, under which later homes of the build find the run.
+  package var keyInBuild: Data {
+    get {_storage._keyInBuild}
+    set {_uniqueStorage()._keyInBuild = newValue}
   }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1721,7 +1731,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".CopyOffer"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{4}g\u{1}bytes_max\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1736,6 +1746,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.lastUsed) }()
       case 6: try { try decoder.decodeSingularDoubleField(value: &self.cost) }()
       case 7: try { try decoder.decodeSingularStringField(value: &self.name) }()
+      case 110: try { try decoder.decodeSingularInt64Field(value: &self.bytesMax) }()
       default: break
       }
     }
@@ -1767,6 +1778,9 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
     if !self.name.isEmpty {
       try visitor.visitSingularStringField(value: self.name, fieldNumber: 7)
     }
+    if self.bytesMax != 0 {
+      try visitor.visitSingularInt64Field(value: self.bytesMax, fieldNumber: 110)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1778,6 +1792,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
     if lhs.lastUsed != rhs.lastUsed {return false}
     if lhs.cost != rhs.cost {return false}
     if lhs.name != rhs.name {return false}
+    if lhs.bytesMax != rhs.bytesMax {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -2304,7 +2319,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{4}(key_in_build\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2324,6 +2339,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _shunned: [UInt64] = []
     var _priority: Int32 = 0
+    var _keyInBuild: Data = Data()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -2351,6 +2367,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _movable = source._movable
       _shunned = source._shunned
       _priority = source._priority
+      _keyInBuild = source._keyInBuild
     }
   }
 
@@ -2386,6 +2403,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
         case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
+        case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
         default: break
         }
       }
@@ -2445,6 +2463,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._priority != 0 {
         try visitor.visitSingularSInt32Field(value: _storage._priority, fieldNumber: 70)
       }
+      if !_storage._keyInBuild.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 110)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -2471,6 +2492,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}
         if _storage._priority != rhs_storage._priority {return false}
+        if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
         return true
       }
       if !storagesAreEqual {return false}

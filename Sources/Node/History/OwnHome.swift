@@ -1,0 +1,19 @@
+internal import Ports
+
+/// This node's part in the running builds of the cluster.
+package struct OwnHome: Sendable {
+    /// The builds that it leads; pending until its client API is there.
+    let builds = Promise<any RunningBuilds>()
+    /// Where that API listens.
+    let addresses = Promise<[String]>()
+    let namesNodes: Bool
+    let stopOrphans: @Sendable (_ reference: String) -> Bool
+
+    /// `namesNodes`: clients may be sent to other members, and with them their secrets.
+    ///
+    /// `stopOrphans` stops the steps here that go on for a build without a home, and tells whether there were any.
+    package init(namesNodes: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
+        self.namesNodes = namesNodes
+        self.stopOrphans = stopOrphans
+    }
+}

@@ -1,0 +1,26 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Executing
+internal import Gossip
+internal import LLB
+internal import Peers
+internal import Ports
+internal import Solver
+
+/// Builds that go from home to home.
+extension SolverShell {
+    /// Whether a build that wants the vertex has had another home, which may have known of results that this one does not.
+    func hasMoved(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasMoved } }
+
+    /// Lets the work outlive this home; returns the result if it ignores the cache and has run for an earlier home.
+    func prepareForMoves(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
+        work.link = client.link
+        guard case .exec = work.vertex.operation.op else { return nil }
+        work.copies = client.copies
+        guard client.traits.keepsReference, client.traits.hasMoved || !dialer.livePeers.isEmpty,
+            let key = solver.key(of: work.assignment.vertex, inBuild: work.build)
+        else { return nil }
+        work.keyInBuild = key
+        return client.traits.hasMoved ? await records.find(key, asksAll: true) : nil
+    }
+}

@@ -1,0 +1,55 @@
+internal import Foundation
+internal import Glibc
+internal import Testing
+
+/// What a node leaves to others when it goes.
+extension EndToEnd {
+    @Suite struct HandOver {
+        @Test func `a client with one address follows its build to another node, and the step goes on`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace, more: ["--drain-timeout", "2s"])
+                let (a, b) = (try cluster["a"], try cluster["b"])
+                let context = try workspace.context(
+                    "FROM base\nRUN --mount=type=cache,target=/c echo begun >&2; echo >>/c/runs; "
+                        + "until [ -e /c/go ]; do sleep 0.1; done; cp /c/runs /\n")
+                _ = try await b.command(["cordon", "a"])
+                let build = try a.startBuild(
+                    context, base: cluster.base, ["--no-cache", "-o", workspace.path + "/out"])
+                try await eventually("the step runs", state: { build.errors }) { build.errors.contains(" begun\n") }
+                _ = try await b.command(["drain", "a"])
+                try await eventually("the build moves", state: { build.errors + a.log }) {
+                    build.errors.contains("drains; the build goes on at \(b.address)")
+                }
+                #expect(try await a.stop() == 0)
+                let mounts = b.root + "/cache-mounts/"
+                for name in try FileManager.default.contentsOfDirectory(atPath: mounts) {
+                    try? Data().write(to: URL(fileURLWithPath: mounts + name + "/go"))
+                }
+                #expect(try await build.end(within: 60).status == 0, "\(build.errors)")
+                #expect(try workspace.text(of: workspace.path + "/out/runs") == "\n")
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+
+        @Test func `the container of a node that is killed ends with it`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let (node, seconds) = (try cluster["a"], "\(Int.random(in: 100_000...999_999))")
+                func isRunning() throws -> Bool {
+                    try FileManager.default.contentsOfDirectory(atPath: "/proc").contains {
+                        (try? FileHandle(forReadingAtPath: "/proc/\($0)/cmdline")?.readToEnd())
+                            == Data("sleep\0\(seconds)\0".utf8)
+                    }
+                }
+                let context = try workspace.context("FROM base\nRUN [\"sleep\", \"\(seconds)\"]\n")
+                let build = try node.startBuild(context, base: cluster.base)
+                try await eventually("the step runs", state: { build.errors }) { try isRunning() }
+                try await node.crash()
+                try await eventually("the step has ended", state: { node.log }) { try !isRunning() }
+                // A crash leaves what the next start removes.
+                try await node.start()
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+    }
+}
