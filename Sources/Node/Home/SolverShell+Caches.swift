@@ -24,7 +24,9 @@ extension SolverShell {
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
-        if let record = await records.find(key) { return handle(.lookedUp(id, key: key, record: record)) }
+        if let record = await records.find(key, asksAll: hasMoved(id)) {
+            return handle(.lookedUp(id, key: key, record: record))
+        }
         // A build that names no cache does not wait until those of another build are read.
         let owners = owners(of: id)
         let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }

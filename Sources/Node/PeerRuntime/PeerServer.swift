@@ -71,7 +71,7 @@ struct PeerServer: Sendable {
         }
         do {
             try await BuildScope.$current.withValue(scope) {
-                try await drains.own.work.during(service, on: stream) { try await serve(service, from: peer, stream) }
+                try await drains.own.work.during(service) { try await serve(service, from: peer, stream) }
             }
         } catch {
             calls.note(
@@ -104,7 +104,7 @@ struct PeerServer: Sendable {
         case .digests: try await digests.serve(stream)
         case .gossip: try await cluster.serveExchange(stream)
         case .keys: try await keys.serve(stream)
-        case .mounts: try await executing.mounts.serve(stream, from: peer)
+        case .mounts: try await executing.mounts.serve(stream, from: peer) { cluster.isDraining }
         case .history: try await history.serve(stream)
         case .directories: try await copies.serve(stream, from: peer)
         case .usage: try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)

@@ -10,12 +10,16 @@ extension ControlService {
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
-        return try await watch.around(request, context) { steps in try await solve(request.message, context, &steps) }
+        let client = ClientTraits(words: Array(request.metadata[stringValues: ClientTraits.header]))
+        return try await watch.around(request, context) { steps in
+            try await solve(request.message, of: client, context, &steps)
+        }
     }
 
     /// Leaves the counts of the build's steps in `steps`, however it ends.
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, _ context: ServerContext, _ steps: inout StepCounts?
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ context: ServerContext,
+        _ steps: inout StepCounts?
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         let build = ActiveBuild(
             reference: request.ref, session: request.session, inputs: request.frontendInputs,
@@ -25,21 +29,22 @@ extension ControlService {
             // Only a build that is known ends its status at once.
             try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
-                try await build.unlessCancelled { try await solve(request, as: build) }
+                try await build.unlessCancelled { try await solve(request, of: client, as: build) }
             }
             steps = await build.recording?.finish(nil)
             finish(build, with: CancellationError())
             return ServerResponse(message: .with { $0.exporterResponse = response })
         } catch {
             // Not in the part that ends with the client: a cancelled build has a record too.
-            steps = await build.recording?.finish(error, isInterrupted: shutdown.hasBegun && !build.isCancelled)
+            let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
+            steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
             finish(build, with: error)
             throw BuildFailure.rpcError(for: error)
         }
     }
 
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, as build: ActiveBuild
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, as build: ActiveBuild
     ) async throws -> [String: String] {
         var wanted = BuildRequest(reference: request.ref)
         if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
@@ -57,6 +62,7 @@ extension ControlService {
             wanted.cacheImports.append(cache)
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
+        wanted.client = client
         wanted.isInternal = request.internal
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
@@ -65,6 +71,10 @@ extension ControlService {
             wanted, frontend: request.frontend, handle, in: history, logger: logger)
         if let recording { build.record(recording) }
         do {
+            if client.hasMoved, builds.wasCancelled(request.ref) {
+                build.cancel()
+                throw CancellationError()
+            }
             let result = try await body(of: request, build: build, handle: handle)
             recording?.note(result)
             // The client may look at the result before it says where that goes.
