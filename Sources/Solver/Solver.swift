@@ -38,6 +38,7 @@ package struct Solver: Sendable {
     var segmentCount = 0
     /// The vertex that ran, or runs, for each key whose record counts for nothing.
     var uncachedRuns: [CacheKey: VertexID] = [:]
+    var forecasts: [BuildID: BuildForecast] = [:]
 
     package init() {}
 
@@ -86,6 +87,9 @@ package struct Solver: Sendable {
         switch event {
         case .requested(let build, let session, let graph, let edges):
             request(edges, of: graph, for: build, session: session)
+        case .expected(let build, let seconds):
+            if let held = held[build] { forecasts[build, default: .init()].expect(seconds, of: held, in: live) }
+        case .timed(let id, let seconds): for build in builds(of: id) { forecasts[build]?.ran(id, seconds: seconds) }
         case .released(let build): release(build)
         case .sourceKeyed(let id, let key, let result): sourceKeyed(id, key, result)
         case .lookedUp(let id, let key, let record): lookedUp(id, key, record)
@@ -202,6 +206,7 @@ package struct Solver: Sendable {
     private mutating func release(_ build: BuildID) {
         targets.removeAll { $0.build == build }
         failedBuilds.removeAll { $0 == build }
+        forecasts[build] = nil
         let mine = held.removeValue(forKey: build) ?? []
         for id in mine {
             precondition(

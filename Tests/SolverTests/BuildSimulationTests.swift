@@ -37,6 +37,20 @@ import Testing
         #expect(BuildScript("\(smallest)") == smallest)
     }
 
+    @Test func `a drained node leaves no result behind, and its steps go on elsewhere`() throws {
+        let outcome = try BuildRun(seed: 2, nodes: 4).run(script("drain:0@20 drain:2@25", builds: 10))
+        #expect(outcome.violations.isEmpty && outcome.images == 10 && outcome.drains == 2, "\(outcome)")
+    }
+
+    @Test func `a full cluster ends near the lower bound, and its small builds within seconds`() throws {
+        var sum = BuildOutcome()
+        for seed in UInt64(1)...4 {
+            sum.add(
+                try BuildRun(seed: seed, nodes: 8).run(BuildScript(seed: seed, nodes: 8, builds: 50, hasFaults: false)))
+        }
+        #expect(sum.violations.isEmpty && sum.ratio < 1.18 && sum.smallSecondsMax < 40, "\(sum)")
+    }
+
     @Test func `equal seeds give equal runs`() throws {
         let script = BuildScript(seed: 7, nodes: 4, builds: 8, hasFaults: true)
         let run = BuildRun(seed: 7, nodes: 4)

@@ -41,12 +41,12 @@ import Testing
         #expect(best([node(1, slots: 2, running: 1), node(2, slots: 2, pull: 20_000_000)], seconds: 0.05) == 1)
     }
 
-    @Test func `the score is the longer of waiting and pulling, then running`() {
+    @Test func `the score is the longer of waiting and pulling, then running, and a toll for a busy link`() {
         let ranked = Placement.rank(node(2, slots: 2, running: 2, queued: 2, pull: 100_000_000), runSeconds: 4)
         #expect(ranked.queueDelaySeconds == 6)
         #expect(ranked.pullSeconds == 1)
         #expect(ranked.runSeconds == 6)
-        #expect(ranked.scoreSeconds == 12)
+        #expect(ranked.scoreSeconds == 12 + Placement.linkToll)
     }
 
     @Test func `without home among them equal nodes are chosen by the key alone`() {

@@ -45,6 +45,8 @@ struct SolverHarness {
     var failing: Set<String> = []
     /// Commands that wait until somebody calls `finish`.
     var held: Set<String> = []
+    /// Whether a step adds a layer to its root file system, and each run another one, as on real nodes.
+    var growsLayers = false
     private(set) var pending: [SolverEffect] = []
     private(set) var holding: [Assignment] = []
     private var nodes: [SegmentID: PeerID] = [:]
@@ -153,7 +155,12 @@ struct SolverHarness {
             return
         }
         let node = node(of: assignment)
-        let result = Self.result("\(assignment.key)", on: node)
+        var result = Self.result("\(assignment.key)", on: node)
+        if growsLayers, let root = assignment.inputs.first?.chain {
+            var layer = LayerDescriptor(id: Digest.of(Array("\(random.next())".utf8)), bytes: 1)
+            layer.created = 1
+            result.outputs = [root.appending(layer)]
+        }
         let record = FoundRecord(canonicalKey: assignment.key, result: result)
         for key in [assignment.key] + assignment.aliases { records[key] = record }
         send(.finished(assignment.vertex, result, .executed(on: node)))

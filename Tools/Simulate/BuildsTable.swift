@@ -21,7 +21,6 @@ struct BuildsTable: CustomStringConvertible {
         let seeds = Double(outcomes.count)
         return [
             ("images", "\(sum.images)"),
-            ("  made of a lost result and its remake", "\(sum.imagesOfRemadeResults)"),
             ("failed builds", "\(sum.failures.count)"),
             ("images per hour", text(Double(sum.images) * 3_600 / max(1, sum.seconds), 0)),
             ("executions", "\(sum.executions)"),
@@ -29,8 +28,11 @@ struct BuildsTable: CustomStringConvertible {
             ("steps moved from a queue", "\(sum.moves)"),
             ("MB moved per image", text(Double(sum.bytesMoved) / 1e6 / Double(max(1, sum.images)), 0)),
             ("layers collected", "\(sum.layersCollected)"),
+            ("nodes drained", "\(sum.drains)"),
             ("seconds in queues per execution", text(sum.waitSeconds / Double(max(1, sum.executions)), 1)),
-            ("seconds of the slowest small build", text(sum.smallSecondsMax, 1)),
+            ("seconds per build", text(sum.buildSeconds / Double(max(1, sum.images + sum.failures.count)), 1)),
+            ("  per small build", text(sum.smallSeconds / Double(max(1, sum.smallBuilds)), 1)),
+            ("  of the slowest small build", text(sum.smallSecondsMax, 1)),
             ("seconds per seed", text(sum.seconds / seeds, 1)),
             ("  lower bound", text(sum.boundSeconds / seeds, 1)),
             ("time / lower bound", text(sum.ratio, 3)),

@@ -27,6 +27,8 @@ package struct Execution: Sendable {
     var priority: Slots.Priority
     /// That of the most urgent build that wanted it when it was placed.
     package var buildPriority = BuildPriority.normal
+    /// The times that its home expects; nil when that has not said.
+    package var outlook: StepOutlook?
     /// What later vertices of the segment read and that exists already: it may come while this one runs.
     var prefetch: [TreeReading] = []
     /// Where what a failure leaves behind is kept; nil when no client will look into it.

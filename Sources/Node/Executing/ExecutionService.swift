@@ -44,6 +44,7 @@ package struct ExecutionService: Sendable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
             execution.buildPriority = BuildPriority(code: request.priority)
+            if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
             return try await serve(stream, StepEventQueue(), link) { [execution] in
                 try await executor.execute(execution, $0)
             }

@@ -19,6 +19,7 @@ extension Executor {
         switch execution.operation.op {
         case .exec:
             request.name = RunTimeEstimates.coarse(execution.name)
+            request.outlook = execution.outlook
             request.memoryBytesMax = execution.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
             if let value = try await attempt(request, execution, observer, body) { return value }
             request.isAlone = true

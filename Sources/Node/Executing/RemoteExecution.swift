@@ -90,6 +90,7 @@ package struct RemoteExecution: Sendable {
             if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
             $0.ignoresCache = execution.ignoresCache
             $0.priority = Int32(execution.buildPriority.rawValue)
+            if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }
             $0.debuggable = execution.leftovers != nil
             $0.movable = execution.shunned != nil
             $0.shunned = execution.shunned?.map(\.rawValue) ?? []

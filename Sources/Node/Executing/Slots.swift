@@ -67,6 +67,11 @@ package actor Slots {
     /// Whether a step that came now would start at once in a spare slot.
     package func wouldLend(to request: SlotRequest) -> Bool { queue.wouldLend(to: request, at: now) }
 
+    /// As `SlotQueue` expects it, in seconds.
+    func expectedWait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool) -> Double {
+        queue.expectedWait(of: step, behind: arriving, isWaiting: isWaiting, at: now)
+    }
+
     /// Learns that a step of this coarse name held so many bytes at once.
     func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
 

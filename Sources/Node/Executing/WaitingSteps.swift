@@ -13,7 +13,8 @@ package final class WaitingSteps: Sendable {
     }
 
     private struct State {
-        var arriving = 0
+        /// The outlook of each step that fetches its inputs.
+        var arriving: [StepOutlook?] = []
         var count = 0
         /// The oldest first; whoever takes an entry out decides whether its step begins here or is given back.
         var movable: [(step: QueueRelief.Step, taker: Promise<PeerID>)] = []
@@ -47,7 +48,12 @@ package final class WaitingSteps: Sendable {
     /// The load for an offer: steps that fetch their inputs will want a slot before the one that is offered for.
     package func load(of slots: Slots) -> (running: Int, queued: Int) {
         let load = slots.current
-        return Candidate.load(load, arriving: state.withLock { $0.arriving }, slots: slots.count)
+        return Candidate.load(load, arriving: state.withLock { $0.arriving.count }, slots: slots.count)
+    }
+
+    /// The seconds until a step would have one of the slots; `isWaiting`: it is in their queue already.
+    package func expectedWait(of step: StepOutlook, for slots: Slots, isWaiting: Bool = false) async -> Double {
+        await slots.expectedWait(of: step, behind: state.withLock { $0.arriving }, isWaiting: isWaiting)
     }
 
     /// Takes a step out of the queue for the sake of that node; nothing happens when it has begun, or is gone.
@@ -59,8 +65,11 @@ package final class WaitingSteps: Sendable {
     /// Counts a step as load while `body` fetches its inputs.
     func arriving<Value>(_ execution: Execution, _ body: () async throws -> Value) async rethrows -> Value {
         guard case .exec = execution.operation.op else { return try await body() }
-        state.withLock { $0.arriving += 1 }
-        defer { state.withLock { $0.arriving -= 1 } }
+        let outlook = execution.outlook
+        state.withLock { $0.arriving.append(outlook) }
+        defer {
+            state.withLock { state in _ = state.arriving.firstIndex(of: outlook).map { state.arriving.remove(at: $0) } }
+        }
         return try await body()
     }
 
@@ -96,7 +105,7 @@ package final class WaitingSteps: Sendable {
     private func add(_ execution: Execution, _ shunned: [PeerID], _ taker: Promise<PeerID>) -> Int {
         var step = QueueRelief.Step(
             number: 0, since: .zero, platform: execution.operation.placedPlatform, inputs: execution.inputs,
-            shunned: shunned)
+            shunned: shunned, outlook: execution.outlook)
         defer { signal.yield() }
         return state.withLock { state in
             state.count += 1

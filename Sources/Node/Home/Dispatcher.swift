@@ -36,6 +36,10 @@ struct Dispatcher: Sendable {
         var shunned: [PeerID]?
         /// Its priority and limit, and the build that it counts against.
         var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
+        /// The times that the home expects; nil for operations that are no steps.
+        var outlook: StepOutlook?
+        /// Hears the seconds that it ran.
+        var timed: @Sendable (Double) async -> Void = { _ in }
     }
 
     enum Outcome: Sendable {
@@ -57,6 +61,7 @@ struct Dispatcher: Sendable {
     }
 
     let placer: Placer
+    let times: StepTimes
     let executor: Executor
     let dialer: any PeerDialer
     /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
@@ -77,7 +82,7 @@ struct Dispatcher: Sendable {
         var request = PlacementRequest(
             assignment: work.assignment, platform: work.vertex.operation.placedPlatform, segment: work.segment,
             staysHome: hasSecrets || isRepository)
-        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority)
+        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
         var work = work
         // Where nobody else may take the step it runs without what is optional.
         if work.assignment.seeksDevices, !hasSecrets, !dialer.livePeers.isEmpty {
@@ -179,6 +184,7 @@ struct Dispatcher: Sendable {
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
         execution.shunned = work.shunned
+        execution.outlook = work.outlook
         execution.buildPriority = work.terms.terms.priority
         do {
             let outcome =
@@ -208,7 +214,11 @@ struct Dispatcher: Sendable {
         case .inputLost(let index): return .ended(.inputLost(index))
         case .givenBack(let free): return .givenBack(for: free)
         case .finished(let record, let merged, let moved, let seconds):
-            if !merged { await placer.ran(work.vertex.name, seconds: seconds) }
+            if !merged {
+                await placer.ran(work.vertex.name, seconds: seconds)
+                await work.timed(seconds)
+                if case .exec = work.vertex.operation.op { times.tell(work.vertex.name, seconds: seconds) }
+            }
             if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
                 await placer.downloaded(bytes: moved.registry, seconds: seconds)
             }

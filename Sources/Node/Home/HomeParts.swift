@@ -15,6 +15,8 @@ package struct HomeParts: Sendable {
     package let solver: SolverShell
     /// Finds free slots for the steps in this node's queue, whoever their home is.
     package let scout: QueueScout
+    /// Keeps and shares the run times of steps.
+    package let times: StepTimes
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
@@ -68,10 +70,11 @@ package struct HomeParts: Sendable {
         contents = ContentDigests(snapshots: snapshots, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
-        scout = QueueScout(waiting: executing.executor.waiting, dialer: cluster)
+        scout = QueueScout(waiting: executing.executor.waiting, slots: executing.slots, dialer: cluster)
         let placer = Placer(
             dialer: cluster, snapshots: snapshots, slots: executing.slots, steps: scout.waiting, cluster: cluster,
             fitness: executing.fitness, platforms: platforms)
+        times = StepTimes(placer: placer, dialer: cluster, jobs: jobs)
         solver = SolverShell(
             records: executing.records,
             sources: SourceIdentification(
@@ -80,7 +83,8 @@ package struct HomeParts: Sendable {
                 records: executing.records, disk: executing.disk),
             contents: contents,
             dispatcher: Dispatcher(
-                placer: placer, executor: executing.executor, dialer: cluster, keepsSecrets: !givesSecrets,
+                placer: placer, times: times, executor: executing.executor, dialer: cluster,
+                keepsSecrets: !givesSecrets,
                 logger: logger),
             jobs: jobs, dialer: cluster, leases: executing.leases, logger: logger)
     }

@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Executing
 internal import Gossip
+internal import LLB
 internal import OCI
 internal import Peers
 internal import Snapshots
@@ -57,6 +58,14 @@ actor Placer {
     /// Learns how long a step took.
     func ran(_ name: String, seconds: Double) { _ = queue.handle(.ran(name, seconds: seconds)) }
 
+    /// The seconds of those steps of the graph that this node knows, and the coarse names of the others.
+    func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
+        queue.expected(of: graph)
+    }
+
+    /// The seconds of those coarse names that this node knows.
+    func known(_ names: [String]) -> [String: Double] { queue.known(names) }
+
     /// Learns how fast content comes from outside the cluster.
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 
@@ -103,7 +112,10 @@ actor Placer {
     /// The offers that come in time, in the order of the question.
     private func offers(_ question: PlacementQuestion) async -> [Candidate] {
         var here = question.asksHome ? [ownOffer(question)] : []
-        if question.asksHome, let step = question.step { here[0].lendsSlot = await slots.wouldLend(to: step) }
+        if question.asksHome, let step = question.step {
+            here[0].lendsSlot = await slots.wouldLend(to: step)
+            if let outlook = step.outlook { here[0].waitSeconds = await steps.expectedWait(of: outlook, for: slots) }
+        }
         return here + (await Self.offers(of: question, dialer, within: PeerCalls.offerLimit))
     }
 
@@ -145,6 +157,7 @@ actor Placer {
             bytesToPull: max(0, offer.missingBytes), speed: offer.speed > 0 ? offer.speed : 1,
             holdsPrimaryInput: offer.holdsPrimary, seeksSlots: offer.seeksSlots)
         candidate.lendsSlot = offer.lendsSlot
+        if offer.hasWaitSeconds { candidate.waitSeconds = StepOutlook.clamped(offer.waitSeconds) }
         return candidate
     }
 }

@@ -6,6 +6,7 @@ internal import Solver
 /// Looks for free slots elsewhere while steps wait in this node's queue: carries out what `QueueRelief` decides.
 package struct QueueScout: Sendable {
     let waiting: WaitingSteps
+    let slots: Slots
     let dialer: any PeerDialer
 
     /// Looks until the task is cancelled; a node without a queue asks nobody.
@@ -25,9 +26,20 @@ package struct QueueScout: Sendable {
             switch effect {
             case .giveBack(let number, let node): waiting.giveBack(number, to: node)
             case .ask(let question):
-                return .offered(await Placer.offers(of: question, dialer, within: QueueRelief.answerLimit))
+                let others = await Placer.offers(of: question, dialer, within: QueueRelief.answerLimit)
+                return .offered(await ownOffer(question) + others)
             }
         }
         return nil
+    }
+
+    /// The wait that the step still has here, if the question asks for it.
+    private func ownOffer(_ question: PlacementQuestion) async -> [Candidate] {
+        guard question.asksHome, let step = question.step?.outlook else { return [] }
+        let load = slots.current
+        var offer = Candidate(
+            peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)
+        offer.waitSeconds = await waiting.expectedWait(of: step, for: slots, isWaiting: true)
+        return [offer]
     }
 }

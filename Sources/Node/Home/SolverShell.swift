@@ -125,12 +125,19 @@ package actor SolverShell {
         guard let client = clients[build] else { throw CancellationError() }
         client.progress.announce(graph)
         try await sources.admit(graph, session: client.session, progress: client.progress)
+        let (seconds, unknown) = await dispatcher.placer.expected(of: graph)
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
             waiting[build, default: [:]][edge, default: []].append(continuation)
             apply(
                 solver.handle(
                     .requested(build: build, session: client.session?.id ?? build, graph: graph, edges: [edge])))
+            handle(.expected(build: build, seconds))
+            guard !unknown.isEmpty else { return }
+            jobs.start { [dispatcher] in
+                guard await dispatcher.times.learn(unknown) else { return }
+                await self.handle(.expected(build: build, dispatcher.placer.expected(of: graph).seconds))
+            }
         }
     }
 
@@ -360,6 +367,8 @@ package actor SolverShell {
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
         work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
+        work.outlook = solver.outlook(of: id)
+        work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
         if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }

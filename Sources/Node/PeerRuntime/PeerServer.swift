@@ -35,6 +35,7 @@ struct PeerServer: Sendable {
     let sessions: SessionServer
     let contents: ContentDigests
     let copies: ContextCopies
+    let times: StepTimes
     let history: HistoryServer
     let logger: Logger
     private let calls = PeerCallLog()
@@ -52,7 +53,7 @@ struct PeerServer: Sendable {
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = home.solver] asker in await solver.session(of: asker) })
         (exports, sessions, contents) = (home.exports, home.sessions, home.contents)
-        copies = home.copies
+        (copies, times) = (home.copies, home.times)
         self.history = history
         self.logger = logger
     }
@@ -82,6 +83,7 @@ struct PeerServer: Sendable {
         case .have: try await have(stream)
         case .claim: try await executing.board.serve(stream, from: peer)
         case .offer: try await offer(stream)
+        case .times: try await times.serve(stream)
         case .execute: try await execution.serve(stream)
         case .export, .attestedExport: try await exports.serve(stream)
         case .cachePush: try await CachePushService(exports).serve(stream)
@@ -154,9 +156,11 @@ struct PeerServer: Sendable {
             $0.speed = 1
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
-        if !request.group.isEmpty {
-            let step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
-            answer.lendsSlot = await executing.slots.wouldLend(to: step)
+        var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
+        if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
+        if !request.group.isEmpty { answer.lendsSlot = await executing.slots.wouldLend(to: step) }
+        if let outlook = step.outlook {
+            answer.waitSeconds = await executing.executor.waiting.expectedWait(of: outlook, for: executing.slots)
         }
         try await stream.send(answer)
         await stream.finish()

@@ -10,7 +10,8 @@ extension PeerService {
         switch self {
         case .layer, .blob: TransferMessage.waiting.encoded()
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
-            .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
+            .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts,
+            .times:
             nil
         }
     }

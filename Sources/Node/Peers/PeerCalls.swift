@@ -39,8 +39,16 @@ package struct PeerCalls: Sendable {
             $0.primary = UInt32(primary)
             $0.group = step?.build ?? ""
             $0.priority = Int32(step?.priority.rawValue ?? 0)
+            if let outlook = step?.outlook { $0.outlook = PeerMessage.outlook(outlook) }
         }
         return try await ask(.offer, peer, request, Peerbuild_Peer_V1_OfferResponse.self, limit)
+    }
+
+    /// Tells a keeper the seconds that steps took, and returns those that it knows of the wanted ones; all by coarse name.
+    package func times(observed: [String: Double], wanted: [String], at peer: PeerID) async throws -> [String: Double] {
+        var request = Peerbuild_Peer_V1_TimesRequest()
+        (request.observed, request.wanted) = (observed, wanted)
+        return try await ask(.times, peer, request, Peerbuild_Peer_V1_TimesResponse.self, Self.offerLimit).known
     }
 
     /// The digest of what `selections` read of a tree that the peer holds.

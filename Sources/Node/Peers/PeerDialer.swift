@@ -32,6 +32,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case mounts
     /// Copies of clients' directories.
     case directories
+    /// The run times of steps.
+    case times
     /// What a node keeps between builds: to tell or to remove it.
     case usage
 
@@ -40,7 +42,7 @@ package enum PeerService: String, Sendable, CaseIterable {
         switch self {
         case .layer, .blob, .image: .pull
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
-            .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
+            .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts, .times:
             .control
         }
     }

@@ -56,6 +56,12 @@ struct LiveVertex: Sendable {
     var key: CacheKey?
     var contentDigests: [Int: Digest] = [:]
     var result: VertexResult?
+    /// While it has no result: the one that others were made of, with the nodes that hold it as a part of those.
+    var traced: VertexResult?
+    /// Whether it has to run, as its record has grown from another result of some key than the rest of its build.
+    var shunsRecords = false
+    /// Whether an input has another result than before, so that only the key of the content counts.
+    var shunsDefinitionKey = false
     /// Set once it was decided that the vertex runs.
     var segment: SegmentID?
     /// Nodes that died with it, or gave it back.
@@ -94,6 +100,21 @@ struct LiveVertex: Sendable {
     var branchesBegun = 0
     /// An input without a result, when the vertex was last looked at.
     var inputAwaited: Int?
+
+    /// Its traced result, if a node holds that and it need not be made anew.
+    var rescued: VertexResult? { ignoresCache || traced?.holders.isEmpty != false ? nil : traced }
+
+    /// The vertex as it came to the graph, with its builds and consumers, and with what it knows of nodes.
+    var unbegun: LiveVertex {
+        var fresh = LiveVertex(
+            id: id, vertex: vertex, inputs: inputs, dependencies: dependencies, ignoresCache: ignoresCache,
+            serial: serial)
+        (fresh.consumers, fresh.builds, fresh.givenTo, fresh.isTarget) = (consumers, builds, givenTo, isTarget)
+        (fresh.segment, fresh.excluded, fresh.refusals, fresh.distrusted) = (segment, excluded, refusals, distrusted)
+        (fresh.resultsMade, fresh.resultsLost, fresh.refusesOffers) = (resultsMade, resultsLost, refusesOffers)
+        fresh.hasSoughtDevices = hasSoughtDevices
+        return fresh
+    }
 
     var dependsOnContent: Bool {
         dependencies.contains { if case .content = $0 { true } else { false } }

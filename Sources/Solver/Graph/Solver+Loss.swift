@@ -31,6 +31,7 @@ extension Solver {
                 effects.append(.cancel(id))
                 lost(id, on: node)
             }
+            live[id]?.traced?.holders.removeAll { $0 == node }
             guard live[id]?.result?.holders.contains(node) == true else { continue }
             live[id]?.result?.holders.removeAll { $0 == node }
             if live[id]?.result?.holders.isEmpty == true { forgetResult(of: id) }
@@ -81,10 +82,32 @@ extension Solver {
         queue += live[id]?.consumers ?? []
     }
 
+    /// The vertex has another result than before: all that was made of the former one begins anew, with its keys.
+    mutating func forgetDescendants(of id: VertexID) {
+        var (stack, seen) = (live[id]?.consumers ?? [], Set<VertexID>())
+        while let next = stack.popLast() {
+            guard seen.insert(next).inserted, let vertex = live[next] else { continue }
+            stack += vertex.consumers
+            switch vertex.state {
+            case .failed: continue
+            case .running, .lookingUp, .digesting: effects.append(.cancel(next))
+            default: break
+            }
+            wakeTwins(of: next)
+            if let key = vertex.key, uncachedRuns[key] == next { uncachedRuns[key] = nil }
+            live[next] = vertex.unbegun
+            live[next]?.shunsDefinitionKey = vertex.dependsOnContent
+            if targets.contains(where: { $0.edge.vertex == next }) { demandResult(next) }
+        }
+    }
+
     mutating func restart(_ id: VertexID) {
         guard let vertex = live[id] else { return }
         let isOver = if case .failed = vertex.state { true } else { vertex.state == .done }
         precondition(isOver, "\(id.digest) begins again while it is \(vertex.state)")
+        if let result = vertex.result, !vertex.isSource {
+            live[id]?.traced = VertexResult(outputs: result.outputs, holders: [])
+        }
         live[id]?.result = nil
         live[id]?.isResultWanted = false
         live[id]?.isReported = false

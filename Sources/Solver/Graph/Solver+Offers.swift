@@ -77,6 +77,8 @@ extension Solver {
         else { return false }
         live[edge.vertex]?.refusesOffers = true
         forgetResult(of: edge.vertex)
+        // The outputs that it had are not lost.
+        live[edge.vertex]?.traced = nil
         return true
     }
 

@@ -80,10 +80,36 @@ extension Solver {
         settle(id, result, outcome)
     }
 
+    /// The result that the vertex takes when it is given this one, so that its builds have one result of each key.
+    ///
+    /// - Returns: nil when the result has grown from another one than its builds have used; the vertex runs then.
+    private mutating func reconciled(_ given: VertexResult, for vertex: LiveVertex) -> VertexResult? {
+        let differs = vertex.traced.map { !$0.hasLayers(of: given) } ?? false
+        var result = differs && !vertex.shunsRecords ? vertex.rescued ?? given : given
+        if !differs { result.holders += (vertex.traced?.holders ?? []).filter { !given.holders.contains($0) } }
+        let descent = Descent(of: vertex, with: result, in: live)
+        if descent.contradicts, !vertex.ignoresCache, !vertex.shunsRecords {
+            live[vertex.id]?.shunsRecords = true
+            live[vertex.id]?.state = .awaitingInputs
+            queue.append(vertex.id)
+            wakeConsumers(of: vertex.id)
+            return nil
+        }
+        for (id, known) in descent.contradicts ? [] : descent.ancestors {
+            if live[id]?.result == nil { live[id]?.traced = known } else { live[id]?.result = known }
+        }
+        if vertex.traced?.hasLayers(of: result) == false { forgetDescendants(of: vertex.id) }
+        live[vertex.id]?.traced = nil
+        live[vertex.id]?.shunsRecords = false
+        return result
+    }
+
     /// The vertex has its result: tell its consumers, its builds and the clients.
     mutating func settle(_ id: VertexID, _ result: VertexResult, _ outcome: VertexOutcome?) {
         precondition(live[id] != nil && live[id]?.result == nil, "\(id.digest) is gone, or has a result already")
         precondition(live[id]?.key != nil, "\(id.digest) has a result and no key")
+        guard let vertex = live[id], let result = reconciled(result, for: vertex) else { return }
+        if case .cached = outcome { for build in vertex.builds { forecasts[build]?.spare(id) } }
         live[id]?.result = result
         live[id]?.fallback = nil
         live[id]?.resultsMade += 1
@@ -103,6 +129,7 @@ extension Solver {
             guard let vertex = live[next], !vertex.isReported else { continue }
             guard !vertex.isResultWanted else { continue }
             live[next]?.isReported = true
+            for build in vertex.builds { forecasts[build]?.spare(next) }
             found.append(next)
             stack += vertex.inputs.map(\.vertex)
         }

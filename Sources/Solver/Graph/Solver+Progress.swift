@@ -53,6 +53,10 @@ extension Solver {
         if vertex.ignoresCache {
             live[id]?.state = vertex.dependsOnContent ? .awaitingContent : .awaitingInputs
             queue.append(id)
+        } else if vertex.shunsDefinitionKey {
+            live[id]?.state = .awaitingContent
+            queue.append(id)
+            startBranches(below: id)
         } else if vertex.dependsOnContent || vertex.isResultWanted {
             lookUp(id, key)
         } else {
@@ -144,6 +148,9 @@ extension Solver {
 
     mutating func runIfReady(_ vertex: LiveVertex) {
         guard vertex.isResultWanted, let key = vertex.key else { return }
+        if let result = vertex.rescued, !vertex.shunsRecords {
+            return settle(vertex.id, result, result.holders.first.map { .cached(at: $0) })
+        }
         if let awaited = vertex.inputAwaited.flatMap({ live[vertex.inputs[$0].vertex] }), awaited.result == nil,
             awaited.isResultWanted
         {
@@ -179,7 +186,7 @@ extension Solver {
                     vertex: vertex.id, segment: segment, key: key, aliases: aliases, inputs: inputs,
                     node: segmentNodes[segment], excluded: vertex.excluded, rest: rest,
                     sideInputs: rest.dropFirst().flatMap { sideInputs(of: $0) },
-                    ignoresCache: vertex.ignoresCache || vertex.resultsLost > Self.resultsSoughtMax,
+                    ignoresCache: vertex.ignoresCache || vertex.shunsRecords || vertex.resultsLost > Self.resultsSoughtMax,
                     seeksDevices: vertex.seeksDevices)))
         if case .offered(let seconds) = vertex.fallback { effects.append(.limit(vertex.id, seconds: seconds)) }
     }

@@ -7,6 +7,10 @@ package import OCI
 package enum SolverEvent: Sendable {
     /// A build wants these edges of a graph. Local sources that name no session belong to `session`.
     case requested(build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge])
+    /// The times that the home expects of the build's steps, in seconds, as far as it knows them.
+    case expected(build: BuildID, [Digest: Double])
+    /// A step has run for so many seconds.
+    case timed(VertexID, seconds: Double)
     /// A build is over or cancelled: what only it wanted is dropped.
     case released(build: BuildID)
     /// A source was identified; local directories come with their result.

@@ -102,7 +102,7 @@ extension InputDependency {
     }
 
     /// Whether the action looks up user or group names in the input's `/etc/passwd` and `/etc/group`.
-    private static func readsAccounts(_ action: Pb_FileAction, ofInput index: Int) -> Bool {
+    static func readsAccounts(_ action: Pb_FileAction, ofInput index: Int) -> Bool {
         let owner: Pb_ChownOpt
         switch action.action {
         case .copy(let copy): owner = copy.owner

@@ -20,6 +20,8 @@ package struct Candidate: Hashable, Sendable {
     package var seeksSlots: Bool
     /// Whether the segment would start at once in a spare slot, however many wait.
     package var lendsSlot = false
+    /// The time until the step would have a slot, by the outlooks of the steps there; nil when the node does not say.
+    package var waitSeconds: Double?
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
@@ -59,7 +61,11 @@ package struct RankedCandidate: Hashable, Sendable {
     package var runSeconds: Double
 
     /// `max(queue delay, pull time) + run time`: pulling goes on while the segment waits for its slot.
-    package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds }
+    ///
+    /// At a node with a queue the pull also holds up the inputs of others.
+    package var scoreSeconds: Double {
+        max(queueDelaySeconds, pullSeconds) + runSeconds + (candidate.queued > 0 ? Placement.linkToll * pullSeconds : 0)
+    }
 }
 
 /// How good a node is for new work; a later kind gets some only when there is no earlier one.
@@ -79,6 +85,9 @@ package enum Standing: Int, Hashable, Sendable, CaseIterable, Comparable {
 package enum Placement {
     /// How much slower a step runs on a node whose slots are all busy: cores, memory and disk are shared.
     package static let contention = 0.5
+    /// The seconds that a second on the link of a busy node costs: without that toll a full cluster moves three times the
+    /// bytes for shorter waits, and then waits for its links.
+    package static let linkToll = 8.0
     /// Scores closer than this are a tie: estimates are not better than that.
     package static let tieSeconds = 0.02
     /// Candidates that are asked before a segment is placed; the gossiped load of the rest is too old to matter.
@@ -103,7 +112,8 @@ package enum Placement {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
         // With a free slot there is no wait; else the k-th in line waits for k of the node's slots to finish.
-        let delay = ahead > 0 && !candidate.lendsSlot ? ahead / slots * runSeconds : 0
+        let wait = candidate.waitSeconds ?? ahead / slots * runSeconds
+        let delay = ahead > 0 && !candidate.lendsSlot ? wait : 0
         let share = min(1, Double(candidate.running) / slots)
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,

@@ -144,6 +144,22 @@ package struct PlacementQueue: Sendable {
         }
     }
 
+    /// The seconds of those steps of the graph that this node knows, and the coarse names of the others.
+    package func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
+        var (seconds, unknown) = ([Digest: Double](), [String]())
+        for vertex in graph.vertices {
+            guard case .exec = vertex.operation.op else { continue }
+            let name = RunTimeEstimates.coarse(vertex.name)
+            if let known = estimates.known(name) { seconds[vertex.digest] = known } else { unknown.append(name) }
+        }
+        return (seconds, unknown)
+    }
+
+    /// The seconds of those coarse names that this node knows.
+    package func known(_ names: [String]) -> [String: Double] {
+        names.reduce(into: [:]) { $0[$1] = estimates.known($1) }
+    }
+
     /// The offer with what this home has learned: how long the step of that name runs, and how fast downloads are.
     package func priced(_ offer: OutsideOffer, step name: String) -> OutsideOffer {
         var offer = offer

@@ -5,7 +5,8 @@ package import OCI
 ///
 /// The node with the queue looks, as only it knows that a step has not begun. It gives the step back to its home with the
 /// name of a free node, and the home places it anew (`StepMoves`). A step moves once it has waited as long as its inputs
-/// take to that node: the cluster never spends more time on moves than steps have lost in queues.
+/// take to that node: the cluster never spends more time on moves than steps have lost in queues. While no
+/// slot is free, the most urgent step moves to a node where it would start much sooner.
 package struct QueueRelief: Sendable {
     /// The pause between two rounds of questions, and the shortest wait that is worth a move.
     package static let period = Duration.milliseconds(200)
@@ -18,6 +19,12 @@ package struct QueueRelief: Sendable {
     /// Nodes that one round asks for their load, and offers that it asks for afterwards.
     private static let askedMax = 256
 
+    /// Between two comparisons of waits, and the nodes that each asks.
+    private static let comparingPeriod = Duration.seconds(2)
+    private static let comparedMax = 8
+    /// A step changes queues only if it starts so much sooner: estimates are not better than that.
+    private static let gainSecondsMin = 5.0
+
     /// A step that waits for a slot and may run elsewhere.
     package struct Step: Hashable, Sendable {
         package var number: Int
@@ -29,11 +36,13 @@ package struct QueueRelief: Sendable {
         package var layers: [LayerDescriptor]
         /// Nodes that its home would not give it to.
         package var shunned: [PeerID]
+        /// Nil when its home has not said.
+        package var outlook: StepOutlook?
         private let pullSeconds: Double
 
         package init(
             number: Int, since: MonotonicInstant, platform: Platform? = nil, inputs: [Assignment.Input],
-            shunned: [PeerID] = []
+            shunned: [PeerID] = [], outlook: StepOutlook? = nil
         ) {
             self.number = number
             self.since = since
@@ -41,6 +50,7 @@ package struct QueueRelief: Sendable {
             var seen: Set<Digest> = []
             layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
             self.shunned = shunned
+            self.outlook = outlook
             pullSeconds = Double(layers.totalBytes) / Placement.linkRateDefault
         }
 
@@ -77,16 +87,26 @@ package struct QueueRelief: Sendable {
     private var room: [PeerID: Int] = [:]
     private var offersLeft = 0
 
-    package init(node: PeerID) { cursor = Int(SplitMix64.mix(node.rawValue) >> 40) }
+    private let node: PeerID
+    /// The step for which the round asks how long it would wait elsewhere, and when that was asked last.
+    private var urgent: Step?
+    private var comparedAt: MonotonicInstant?
+
+    package init(node: PeerID) {
+        self.node = node
+        cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
+    }
 
     /// Takes what happened and returns what to do.
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
         switch event {
         case .due(let waiting, let peers): return begin(waiting, peers, at: now)
         case .offered(let offers):
+            if let step = urgent { return moveToShorterWait(step, offers) }
             guard let (step, asked) = offered else {
+                let asked = nodes
                 noteLoads(offers)
-                return askForNextStep(at: now)
+                return nodes.isEmpty ? compareWaits(with: asked, at: now) : askForNextStep(at: now)
             }
             return move(step, offers, of: asked, at: now) + askForNextStep(at: now)
         }
@@ -94,7 +114,7 @@ package struct QueueRelief: Sendable {
 
     private mutating func begin(_ waiting: [Step], _ peers: [KnownNode], at now: MonotonicInstant) -> [Effect] {
         steps = waiting.prefix { now.nanoseconds - $0.since.nanoseconds >= Self.period.nanoseconds }
-        (offered, nodes, offersLeft) = (nil, [], Self.askedMax)
+        (offered, urgent, nodes, offersLeft) = (nil, nil, [], Self.askedMax)
         guard !steps.isEmpty else { return [] }
         for _ in peers.indices {
             guard nodes.count < breadth else { break }
@@ -109,7 +129,7 @@ package struct QueueRelief: Sendable {
         let asked = nodes.count
         room = [:]
         for offer in offers where offer.freeSlots > 0 { room[offer.peer] = offer.freeSlots }
-        nodes.removeAll { room[$0.peer] == nil }
+        nodes = room.isEmpty ? [] : nodes.filter { room[$0.peer] != nil }
         let fit = nodes.count { $0.standing == .well && $0.runs(steps.first?.platform) }
         let enough = offers.count(where: \.seeksSlots) + fit / max(1, steps.count)
         // None at all counts as a quarter of one: two such rounds lead to the widest.
@@ -141,6 +161,29 @@ package struct QueueRelief: Sendable {
         let free = Set(offers.filter { $0.freeSlots > 0 }.map(\.peer))
         nodes.removeAll { asked.contains($0.peer) && !free.contains($0.peer) || room[$0.peer] == 0 }
         return taker.map { [.giveBack(step.number, to: $0)] } ?? []
+    }
+
+    /// No slot is free: asks how long the most urgent step would wait here and at some of the others.
+    private mutating func compareWaits(with busy: [KnownNode], at now: MonotonicInstant) -> [Effect] {
+        guard comparedAt.map({ now - $0 >= Self.comparingPeriod }) ?? true,
+            let step = steps.max(by: { $0.outlook?.urgency ?? 0 < $1.outlook?.urgency ?? 0 }), step.outlook != nil
+        else { return [] }
+        let fit = busy.filter { $0.standing == .well && $0.runs(step.platform) && !step.shunned.contains($0.peer) }
+        guard !fit.isEmpty else { return [] }
+        (urgent, comparedAt) = (step, now)
+        let question = PlacementQuestion(
+            asksHome: true, peers: fit.prefix(Self.comparedMax).map(\.peer), layers: step.layers, primary: 0,
+            step: SlotRequest(build: "", outlook: step.outlook))
+        return [.ask(question)]
+    }
+
+    private func moveToShorterWait(_ step: Step, _ offers: [Candidate]) -> [Effect] {
+        let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + Placement.linkToll) * offer.pullSeconds }
+        guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
+            let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
+            start(best) + Self.gainSecondsMin <= here
+        else { return [] }
+        return [.giveBack(step.number, to: best.peer)]
     }
 
     private func question(_ nodes: [KnownNode], _ layers: [LayerDescriptor]) -> Effect {

@@ -2,11 +2,12 @@ package import ClusterModel
 
 /// Decides which waiting step of a node starts next.
 ///
-/// - **Order.** The higher priority goes first, then the build with fewer running steps. Equal builds take turns, and
-///   within a round work of peers goes first. The steps of one build start in the order in which they came.
+/// - **Order.** The higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
+///   take turns, in which a long chain is ahead by a bounded number (`StepOutlook`), and within a round work of peers goes
+///   first. The steps of one build start by the length of their chains, then in the order in which they came.
 /// - **Spare slots.** A running step cannot give its slot back. So a small build gets a spare slot while a big one has more
 ///   slots than it, and any build gets one while a less urgent one runs. A step that stays long in a spare slot takes over
-///   the next slot that becomes free.
+///   the next slot that becomes free. In a crowd a build that is known to be large gets none.
 /// - **Memory.** A step starts only if the memory that it needed before fits beside that of the running steps. Others pass
 ///   it meanwhile only as far as they leave room for it. Nobody passes a step that has to run alone.
 ///
@@ -51,6 +52,17 @@ package struct SlotQueue: Sendable {
     /// The time of a build without steps is remembered at least this long: its next step may be on its way.
     static let accountLife = Duration.seconds(60)
 
+    /// A step is one turn ahead for each so many seconds of its chain, and `leadMax` turns at most.
+    private static let secondsPerTurn = 4.0
+    private static let leadMax = 64.0
+    /// Small builds go first so many times in a row; then another one does.
+    package static let smallStreakMax = 4
+    /// From so many builds on a node on, those that are known to be large leave the spare slots to the small ones.
+    private static let crowd = 3
+
+    /// The least starts first.
+    private typealias Rank = (priority: Int, size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
+
     private struct Running: Sendable {
         var request: SlotRequest
         var since: MonotonicInstant
@@ -71,6 +83,8 @@ package struct SlotQueue: Sendable {
     /// Builds with waiting steps.
     private var line: Set<BuildID> = []
     private var sparesTaken = 0
+    /// Steps of small builds that have got a slot since the last other step.
+    private var smallStreak = 0
     private var arrivals = 0
     private var round = 0
     private var sweptAt: MonotonicInstant?
@@ -131,6 +145,31 @@ package struct SlotQueue: Sendable {
         return lenders(at: now).contains { $0.yields(to: request, of: account, at: now) }
     }
 
+    /// The seconds until a step that came now would have a slot, if steps take as long as their homes expect.
+    ///
+    /// `arriving` steps will be in line before it. `isWaiting`: it is in this queue already. Priorities, turns and memory are left out.
+    package func expectedWait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool = false, at now: MonotonicInstant) -> Double {
+        var rests = running.values.map { other in
+            let (expected, run) = (other.request.outlook?.seconds ?? 0, (now - other.since).inSeconds)
+            // A step that is overdue may go on for long.
+            return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : Placement.runSecondsDefault)
+        }
+        rests = (rests + Array(repeating: 0, count: max(0, slots - rests.count))).sorted().suffix(slots)
+        var (ahead, own) = ([Double](), isWaiting ? step : nil)
+        for other in waiting.values.map({ $0.request.outlook }) + arriving {
+            if own != nil, other == own {
+                own = nil
+            } else if other?.urgency ?? .infinity >= step.urgency {
+                ahead.append(other?.seconds ?? Placement.runSecondsDefault)
+            }
+        }
+        for seconds in ahead.sorted(by: >) {
+            rests[0] += seconds
+            for place in 1..<slots where rests[place] < rests[place - 1] { rests.swapAt(place, place - 1) }
+        }
+        return rests[0]
+    }
+
     // MARK: Coming and going
 
     private mutating func enqueue(_ ticket: Ticket, _ request: SlotRequest, at now: MonotonicInstant) {
@@ -143,7 +182,8 @@ package struct SlotQueue: Sendable {
         // A step that a more urgent build shares has that build's priority.
         let last = account.waiting.lastIndex { other in
             guard let other = waiting[other]?.request else { return true }
-            return (other.priority, other.isAlone ? 1 : 0) >= (request.priority, request.isAlone ? 1 : 0)
+            return (other.priority, other.isAlone ? 1 : 0, other.outlook?.chainSeconds ?? 0)
+                >= (request.priority, request.isAlone ? 1 : 0, request.outlook?.chainSeconds ?? 0)
         }
         account.waiting.insert(ticket, at: last.map { $0 + 1 } ?? 0)
         accounts[request.build] = account
@@ -206,6 +246,7 @@ package struct SlotQueue: Sendable {
         remove(ticket, at: now)
         running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasPassed: hasPassed)
         if isSpare { sparesTaken += 1 }
+        if request.outlook?.isSmall != true { smallStreak = 0 } else if !isSpare { smallStreak += 1 }
         round = max(round, accounts[request.build]?.turn ?? 0)
         accounts[request.build]?.turn = round + 1
         accounts[request.build]?.add(running: 1, at: now)
@@ -215,17 +256,26 @@ package struct SlotQueue: Sendable {
     /// The first waiting step of each build for which there is a slot, in the order of their claims to it.
     private func candidates(at now: MonotonicInstant) -> [(ticket: Ticket, request: SlotRequest)] {
         let lenders = hasFreeSlot ? nil : self.lenders(at: now)
-        var found: [(ticket: Ticket, request: SlotRequest, rank: (Int, Int, Int, Int, Int))] = []
+        var found: [(ticket: Ticket, request: SlotRequest, rank: Rank)] = []
         for build in line {
             guard let account = accounts[build], let ticket = account.waiting.first,
                 let (request, arrival) = waiting[ticket], !isAtLimit(request)
             else { continue }
             if let lenders, !lenders.contains(where: { $0.yields(to: request, of: account, at: now) }) { continue }
-            let rank = (-request.priority.rawValue, account.running, account.turn, request.isFromPeer ? 0 : 1, arrival)
-            found.append((ticket, request, rank))
+            found.append((ticket, request, rank(request, of: account, arrival: arrival)))
         }
         // No two have the same arrival: the order of the set does not show.
         return found.sorted { $0.rank < $1.rank }.map { ($0.ticket, $0.request) }
+    }
+
+    private func rank(_ request: SlotRequest, of account: SlotAccount, arrival: Int) -> Rank {
+        let isSmall = request.outlook?.isSmall == true
+        let lead = isSmall ? 0 : min(Self.leadMax, (request.outlook?.chainSeconds ?? 0) / Self.secondsPerTurn)
+        let goesFirst = isSmall == (smallStreak < Self.smallStreakMax || !hasFreeSlot)
+        return (
+            -request.priority.rawValue, goesFirst ? 0 : 1, account.running, Double(account.turn) - lead,
+            request.isFromPeer ? 0 : 1, arrival
+        )
     }
 
     private func isAtLimit(_ request: SlotRequest) -> Bool {
@@ -250,10 +300,13 @@ package struct SlotQueue: Sendable {
         var priority: BuildPriority
         /// The running steps of its build and their time so far; nil unless the build is big.
         var big: (running: Int, used: Duration)?
+        /// Builds that are known to have more seconds of work get no spare slot for this one.
+        var borrowerSecondsMax: Double
 
         func yields(to request: SlotRequest, of account: SlotAccount, at now: MonotonicInstant) -> Bool {
             guard request.priority == priority else { return request.priority > priority }
             guard let big, big.running > account.running else { return false }
+            guard request.outlook?.buildSeconds ?? 0 <= borrowerSecondsMax else { return false }
             let used = account.used(at: now)
             return used < SlotQueue.smallUse || used * SlotQueue.bigFactor <= big.used
         }
@@ -261,12 +314,16 @@ package struct SlotQueue: Sendable {
 
     /// A build is big when it could fill the node by itself, has a long step, or has had much time.
     private func lenders(at now: MonotonicInstant) -> [Lender] {
-        running.values.compactMap { step in
+        let isCrowded = line.count >= Self.crowd || line.union(running.values.map(\.request.build)).count >= Self.crowd
+        return running.values.compactMap { step in
             guard !step.isSpare, let account = accounts[step.request.build] else { return nil }
             let used = account.used(at: now)
             let isWide = account.running + account.waiting.count >= max(2, slots)
             let isBig = isWide || now - step.since >= Self.longStep || used >= Self.bigUse
-            return Lender(priority: step.request.priority, big: isBig ? (account.running, used) : nil)
+            let size = max(used.inSeconds, step.request.outlook?.buildSeconds ?? 0)
+            return Lender(
+                priority: step.request.priority, big: isBig ? (account.running, used) : nil,
+                borrowerSecondsMax: isCrowded ? max(StepOutlook.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
         }
     }
 }

@@ -24,10 +24,12 @@ package struct SlotRequest: Hashable, Sendable {
     package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
     package var isAlone: Bool
+    /// Nil when its home has not said, as older ones do not.
+    package var outlook: StepOutlook?
 
     package init(
         build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
-        name: String = "", memoryBytesMax: Int64? = nil, isAlone: Bool = false
+        name: String = "", memoryBytesMax: Int64? = nil, isAlone: Bool = false, outlook: StepOutlook? = nil
     ) {
         self.build = build
         self.isFromPeer = isFromPeer
@@ -36,6 +38,7 @@ package struct SlotRequest: Hashable, Sendable {
         self.name = name
         self.memoryBytesMax = memoryBytesMax
         self.isAlone = isAlone
+        self.outlook = outlook
     }
 }
 

@@ -61,6 +61,9 @@ package struct Digest: Hashable, Sendable, Comparable {
         return String(decoding: text, as: UTF8.self)
     }
 
+    /// Feeds the bytes at once: an array would feed them one by one.
+    package func hash(into hasher: inout Hasher) { bytes.withUnsafeBytes { hasher.combine(bytes: $0) } }
+
     package static func < (left: Digest, right: Digest) -> Bool {
         left.bytes.lexicographicallyPrecedes(right.bytes)
     }

@@ -24,9 +24,11 @@ struct BuildsCommand: ParsableCommand {
     @Option(help: "Slots of each node, 1 to 256.") var slots = 2
     @Option(help: "Builds of each seed, 1 to 65,535.") var builds = 50
     @Option(help: "Seeds, as 7 or 1..20.") var seeds = SeedRange(1...1)
-    @Flag(help: "Add joins, partitions, broken and slow links, full disks and nodes that refuse.") var faults = false
+    @Flag(help: "Add joins, drains, partitions, broken and slow links, full disks and nodes that refuse.") var faults = false
     @Option(help: "Builds and faults instead of the seed's, as a failed run prints them.") var script: BuildScript?
     @Flag(inversion: .prefixedNo, help: "Run each seed with random placement too.") var random = true
+    @Flag(inversion: .prefixedNo, help: "Let the builds have run before, so that homes know the times of most steps.")
+    var history = true
     @Option(help: "End with 1 if the time of all seeds is more than so many times their lower bound.")
     var ratioAtMost: Double?
 
@@ -66,7 +68,7 @@ struct BuildsCommand: ParsableCommand {
     private func outcomes(_ placements: [BuildRun.Placing]) throws -> [BuildOutcome] {
         let runs = placements.flatMap { placement in seeds.seeds.map { (placement, $0) } }.map { placement, seed in
             var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
-            run.placement = placement
+            (run.placement, run.hasHistory) = (placement, history)
             return (run, script(of: seed))
         }
         let results = Mutex<[Int: Result<BuildOutcome, any Error>]>([:])
@@ -82,11 +84,12 @@ struct BuildsCommand: ParsableCommand {
         let whole = script(of: seed)
         let runs = min(300, Self.shrinkingBuildsMax / max(1, whole.entries.count))
         guard shrinks, runs >= Self.shrinkingRunsMin else { return }
-        let smallest = BuildRun(seed: seed, nodes: nodes, slots: slots).shrink(
-            whole, keeping: outcome.violations[0],
-            runsMax: runs)
+        var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
+        run.hasHistory = history
+        let smallest = run.shrink(whole, keeping: outcome.violations[0], runsMax: runs)
         print(
             "  replay: scripts/simulate builds --nodes \(nodes) --slots \(slots) --seeds \(seed) --script '\(smallest)'"
+                + (history ? "" : " --no-history")
         )
     }
 }

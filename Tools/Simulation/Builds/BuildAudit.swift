@@ -1,6 +1,5 @@
 internal import CacheMap
 internal import ClusterModel
-internal import LLB
 internal import OCI
 internal import Solver
 
@@ -9,12 +8,13 @@ internal import Solver
 /// - `ends`: each build ends, with its result unless several faults came together, and leaves nothing behind.
 /// - `once`: a key runs again only if its run was stopped or its result collected, or if a fault has hit a node that ran
 ///   or arbitrated it.
-/// - `mixed`: a home gives the steps of a build one result of each key, unless it has heard of a loss in between.
+/// - `mixed`: of all results that went into an image, directly or not, no two have the same key.
+/// - `drained`: a node whose drain ends in time has no result that no other node has.
 /// - `collected`: no layer goes that a step on that node reads, that a peer pulls, or that a home there waits with.
 /// - `idle`: no slot is free for a second beside a step that has waited as long as its inputs would take to that node.
 ///   A slot whose step fetches its inputs is not free. In a large cluster all inputs count, also those that the node has.
-/// - `starved`: no build begins three steps on a node while the step of a small build waits there: each
-///   has the rest of one round and its turn in the next.
+/// - `starved`: while the step of a small build waits on a node, one step of another kind begins there at most, and one more
+///   for each `SlotQueue.smallStreakMax` steps of builds that their homes take for small.
 final class BuildAudit {
     /// Between two looks at all slots.
     static let period = Duration.milliseconds(250)
@@ -24,26 +24,15 @@ final class BuildAudit {
     /// Enough to tell what is wrong.
     private static let violationsMax = 10
 
-    private struct Visit: Hashable {
-        var build: BuildID
-        var home: PeerID
-    }
-
     private unowned let world: BuildWorld
     private var runs: [CacheKey: [SimulatedRun]] = [:]
-    /// The result of each key that a home gave to a step of the build, and the losses that it had heard of by then.
-    private var given: [Visit: [CacheKey: (layer: Int, losses: Int)]] = [:]
     private var freeSince: [MonotonicInstant?]
     /// Until then a queue may give free slots to steps whose home has died, as it has not noticed that.
     private var misledUntil: [PeerID: MonotonicInstant] = [:]
-    private let smallSteps: Set<Digest>
-    /// The builds that have begun a step before each waiting step of a small build.
-    private var passers: [ObjectIdentifier: (run: SimulatedRun, builds: [BuildID])] = [:]
 
     init(_ world: BuildWorld) {
         self.world = world
         freeSince = Array(repeating: nil, count: world.settings.nodes)
-        smallSteps = Set(world.workload.builds.filter(\.isSmall).map(\.target.vertex))
     }
 
     private func violate(_ text: @autoclosure () -> String) {
@@ -54,7 +43,8 @@ final class BuildAudit {
     func note(startOf run: SimulatedRun) {
         world.outcome.executions += 1
         if runs[run.key] != nil { world.outcome.repeats += 1 }
-        for earlier in runs[run.key] ?? [] {
+        // A result that has grown from a lost one is made anew although it is there.
+        for earlier in run.first.assignment.ignoresCache && world.hasOtherFaults(than: .slow) ? [] : runs[run.key] ?? [] {
             let isThere = earlier.phase != .over || earlier.made != nil && earlier.node.store.record(of: run.key) != nil
             let involved = [earlier.node, run.node] + (earlier.arbiters + run.arbiters).map { world[$0] }
             guard isThere, involved.allSatisfy({ $0.disturbedUntil < min(earlier.since, run.since) }) else { continue }
@@ -63,27 +53,23 @@ final class BuildAudit {
         runs[run.key, default: []].append(run)
     }
 
-    func note(_ assignment: Assignment, of builds: [BuildID], at home: SimulatedNode) {
-        let losses = home.home.losses
-        for layer in assignment.inputs.compactMap({ $0.chain.layers.last?.number }) {
-            for build in builds {
-                let key = world.layers[layer].key
-                let before = given[Visit(build: build, home: home.id), default: [:]].updateValue(
-                    (layer, losses), forKey: key)
-                guard let before, before.layer != layer, before.losses == losses else { continue }
-                violate("mixed: build \(build) reads two results of \(key)")
-            }
+    /// Only a drain that has had its time, and other nodes to take its results, has to lose none.
+    func note(drainOf node: SimulatedNode, isLate: Bool) {
+        world.outcome.drains += 1
+        let others = world.nodes.filter { $0 !== node && $0.isUp }
+        guard !isLate, !others.isEmpty, !world.hasOtherFaults(than: .drain) else { return }
+        for key in node.store.results.map(\.canonicalKey) where !others.contains(where: { $0.store.record(of: key) != nil }) {
+            violate("drained: node \(node.number) leaves with the only result of \(key)")
         }
     }
 
-    func note(end result: Result<Assignment.Input, VertexFailure>, of build: BuildID, at home: SimulatedNode) {
-        given[Visit(build: build, home: home.id)] = nil
+    func note(end result: Result<Assignment.Input, VertexFailure>, of build: BuildID) {
         switch result {
         case .success(let tree):
             world.outcome.images += 1
             var (seen, rest) = (Set<Int>(), tree.chain.layers.suffix(1).map(\.number))
             while let next = rest.popLast() { if seen.insert(next).inserted { rest += world.layers[next].inputs } }
-            if Set(seen.map { world.layers[$0].key }).count < seen.count { world.outcome.imagesOfRemadeResults += 1 }
+            if Set(seen.map { world.layers[$0].key }).count < seen.count { violate("mixed: build \(build) is made of two results of one key") }
         case .failure(let failure):
             world.outcome.failures.append(failure.message)
             if !world.excusesFailures { violate("ends: build \(build) fails: \(failure)") }
@@ -107,13 +93,11 @@ final class BuildAudit {
 
     /// A run gets a slot while these wait.
     func note(_ run: SimulatedRun, passes waiting: [SimulatedRun]) {
-        for small in waiting where smallSteps.contains(small.first.assignment.vertex.digest) {
-            passers[ObjectIdentifier(small), default: (small, [])].builds.append(run.first.build)
-            guard passers[ObjectIdentifier(small)]?.builds.count(where: { $0 == run.first.build }) == 3 else {
-                continue
-            }
-            violate(
-                "starved: build \(run.first.build) keeps passing build \(small.first.build) on node \(run.node.number)")
+        guard world.settings.placement == .scored else { return }
+        for small in waiting where small.isOfSmallBuild {
+            if run.first.outlook?.isSmall == true { small.passers.small += 1 } else { small.passers.others += 1 }
+            guard small.passers.others > 1 + small.passers.small / SlotQueue.smallStreakMax else { continue }
+            violate("starved: large builds keep passing build \(small.first.build) on node \(run.node.number)")
         }
     }
 
@@ -128,7 +112,7 @@ final class BuildAudit {
         var idle: [SimulatedNode] = []
         for node in world.nodes {
             let load = node.slots.current
-            let isFree = node.isUp && load.running + load.queued + node.executor.arriving < world.settings.slots
+            let isFree = node.isUp && node.drain == nil && load.running + load.queued + node.executor.arriving.count < world.settings.slots
             // A step that has come between two looks has used the slot, also one that still asks for its claim.
             let since =
                 isFree ? max(freeSince[node.number] ?? world.now, node.store.grewAt, node.executor.begunAt) : nil

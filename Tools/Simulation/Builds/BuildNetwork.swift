@@ -8,6 +8,8 @@ final class BuildNetwork {
         unowned let server: SimulatedNode
         fileprivate let delay: Duration
         fileprivate var isBroken = false
+        /// Whether it is a call of "execute".
+        var carriesStep = false
         /// What each end does when it notices that the stream has broken.
         var openerLost: (() -> Void)?
         var serverLost: (() -> Void)?
@@ -57,15 +59,16 @@ final class BuildNetwork {
 
     func closeAll() { for stream in Array(streams.values) { close(stream) } }
 
-    func breakStreams(where isCut: (Stream) -> Bool) {
+    /// `atOnce`: one end resets them, so that nobody has to notice a silence.
+    func breakStreams(atOnce: Bool = false, where isCut: (Stream) -> Bool) {
         let broken = streams.values.filter { !$0.isBroken && $0.opener !== $0.server && isCut($0) }
-        for stream in broken.sorted(by: { $0.number < $1.number }) { cut(stream) }
+        for stream in broken.sorted(by: { $0.number < $1.number }) { cut(stream, atOnce: atOnce) }
     }
 
-    private func cut(_ stream: Stream) {
+    private func cut(_ stream: Stream, atOnce: Bool = false) {
         stream.isBroken = true
-        stream.opener.after(noticeTime()) { stream.openerLost?() }
-        stream.server.after(noticeTime()) { stream.serverLost?() }
+        stream.opener.after(atOnce ? stream.delay : noticeTime()) { stream.openerLost?() }
+        stream.server.after(atOnce ? .zero : noticeTime()) { stream.serverLost?() }
     }
 
     /// Asks others at once; `then` has the answers that came within `limit`, in the order of the peers.
@@ -73,10 +76,12 @@ final class BuildNetwork {
         _ peers: [PeerID], for asker: SimulatedNode, within limit: Duration,
         _ answer: @escaping (SimulatedNode) -> Answer, then: @escaping ([Answer]) -> Void
     ) {
-        let slowest = peers.lazy.map { self.world[$0] }.max { $0.slowness < $1.slowness }
-        let delay = delay(asker, slowest ?? asker)
-        asker.after(delay) { [world] in
-            let answers = peers.map { world[$0] }.filter(asker.reaches).map(answer)
+        let nodes = world.nodes(peers)
+        let delay = delay(asker, nodes.max { $0.slowness < $1.slowness } ?? asker)
+        asker.after(delay) {
+            var answers: [Answer] = []
+            answers.reserveCapacity(nodes.count)
+            for node in nodes where asker.reaches(node) { answers.append(answer(node)) }
             asker.after(answers.count == peers.count ? delay : limit - delay) { then(answers) }
         }
     }

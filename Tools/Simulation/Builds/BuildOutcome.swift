@@ -2,8 +2,6 @@
 package struct BuildOutcome: Hashable, Sendable {
     /// Builds that ended with a result.
     package var images = 0
-    /// Those of them whose making took two results of one key, as the first was lost, collected or cut off.
-    package var imagesOfRemadeResults = 0
     /// The error of each build that ended with one.
     package var failures: [String] = []
     /// Steps and image pulls that began.
@@ -18,6 +16,13 @@ package struct BuildOutcome: Hashable, Sendable {
     package var layersCollected = 0
     /// The time of all steps in queues.
     package var waitSeconds = 0.0
+    /// Drains that ended.
+    package var drains = 0
+    /// The time of all builds from their arrival to their end.
+    package var buildSeconds = 0.0
+    /// Small builds that ended, and their time.
+    package var smallBuilds = 0
+    package var smallSeconds = 0.0
     /// The time of the slowest small build.
     package var smallSecondsMax = 0.0
     /// The time until the last build ended.
@@ -36,10 +41,10 @@ package struct BuildOutcome: Hashable, Sendable {
     /// Adds the figures of another run.
     package mutating func add(_ other: BuildOutcome) {
         let counts = [
-            \Self.images, \.imagesOfRemadeResults, \.executions, \.repeats, \.moves, \.layersCollected,
+            \Self.images, \.drains, \.smallBuilds, \.executions, \.repeats, \.moves, \.layersCollected,
         ]
         for count in counts { self[keyPath: count] += other[keyPath: count] }
-        for time in [\Self.waitSeconds, \.seconds, \.boundSeconds] { self[keyPath: time] += other[keyPath: time] }
+        for time in [\Self.waitSeconds, \.buildSeconds, \.smallSeconds, \.seconds, \.boundSeconds] { self[keyPath: time] += other[keyPath: time] }
         bytesMoved += other.bytesMoved
         smallSecondsMax = max(smallSecondsMax, other.smallSecondsMax)
         failures += other.failures

@@ -18,6 +18,8 @@ package struct BuildRun: Sendable {
     package var placement = Placing.scored
     /// Without this, steps stay in their queues, and the invariant `idle` has to find that.
     package var movesSteps = true
+    /// Whether the builds have run before, so that some homes know the times of most steps.
+    package var hasHistory = true
 
     /// A cluster that works as a real one does.
     package init(seed: UInt64, nodes: Int, slots: Int = 2) {

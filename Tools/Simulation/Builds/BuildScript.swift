@@ -21,6 +21,8 @@ package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
         case refuse
         /// It does not answer the claims of others.
         case deaf
+        /// It is drained within a minute, and stops.
+        case drain
     }
 
     package enum Entry: Hashable, Sendable {
@@ -50,7 +52,7 @@ package struct BuildScript: Hashable, Sendable, CustomStringConvertible {
         let seconds = min(Self.faultSecondsMax, 20 + 30 * builds / nodes)
         for fault in faults where living.count > 1 {
             let place = random.below(living.count)
-            let node = fault == .kill || fault == .join ? living.remove(at: place) : living[place]
+            let node = [.kill, .join, .drain].contains(fault) ? living.remove(at: place) : living[place]
             entries.append(.fault(fault, node: node, second: random.below(seconds)))
         }
     }

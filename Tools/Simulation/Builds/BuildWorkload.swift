@@ -17,6 +17,7 @@ struct BuildWorkload {
         var bytes: Int64
         /// Images are pulled without one.
         var takesSlot = true
+        var isOfSmallBuild = false
     }
 
     struct Build {
@@ -26,6 +27,11 @@ struct BuildWorkload {
         var arrivalSeconds: Double
         var isSmall: Bool
     }
+
+    /// Of a hundred steps, so many have a text that no build has had before.
+    private static let newPercent = 20
+    /// An earlier run of a step took up to so many percent less or more.
+    private static let noisePercent = 30
 
     /// Of links and of the registry, in bytes a second.
     static let rate = 100_000_000.0
@@ -52,6 +58,16 @@ struct BuildWorkload {
 
     /// The time of all steps that take a slot, each once however many builds share it.
     var workSeconds: Double { costs.values.filter(\.takesSlot).map(\.seconds).sorted().reduce(0, +) }
+
+    /// The steps of a build that its run before had too, with the times that they took then.
+    func earlierRun(of build: Build, _ random: inout SplitMix64) -> [(name: String, seconds: Double)] {
+        build.graph.vertices.compactMap { vertex in
+            var ofStep = source(4, Int(vertex.digest.bytes.prefix(3).reduce(0) { $0 << 8 | Int($1) }))
+            guard let cost = costs[vertex.digest], cost.takesSlot, ofStep.below(100) >= Self.newPercent else { return nil }
+            let percent = 100 - Self.noisePercent + random.below(2 * Self.noisePercent + 1)
+            return (vertex.name, cost.seconds * Double(percent) / 100)
+        }
+    }
 
     private func source(_ kind: UInt64, _ number: Int) -> SplitMix64 {
         SplitMix64(seed: SplitMix64.mix(SplitMix64.mix(seed) &+ kind << 32 &+ UInt64(number)))
@@ -80,7 +96,7 @@ struct BuildWorkload {
             Cost(seconds: Double(bytes) / Self.rate, bytes: bytes, takesSlot: false))
         let isSmall = number % 5 == 4
         let arrival = Double(random.below(isSmall ? 120_000 : 10_000)) / 1_000
-        let quick = Cost(seconds: Double(100 + random.below(101)) / 100, bytes: 1_000_000)
+        let quick = Cost(seconds: Double(100 + random.below(101)) / 100, bytes: 1_000_000, isOfSmallBuild: true)
         let last =
             isSmall ? try run("configure \(number)", on: [base], quick) : try addStages(of: number, on: base, &random)
         definition.def.append(try Pb_Op.with { $0.inputs = [Self.input(last)] }.serializedData())
@@ -118,7 +134,7 @@ struct BuildWorkload {
     private mutating func run(_ command: String, on inputs: [Digest], _ cost: Cost) throws -> Digest {
         var operation = Pb_Op()
         operation.inputs = inputs.map(Self.input)
-        operation.exec.meta.args = [command]
+        operation.exec.meta.args = [Self.spelled(command)]
         operation.exec.mounts = inputs.indices.map { index in
             var mount = Pb_Mount()
             (mount.dest, mount.input) = (index == 0 ? "/" : "/stage\(index)", Int64(index))
@@ -134,6 +150,11 @@ struct BuildWorkload {
         let digest = Digest.of(bytes)
         costs[digest] = cost
         return digest
+    }
+
+    /// The text with a letter for each digit: nodes take texts that differ only in numbers for the same step.
+    private static func spelled(_ text: String) -> String {
+        String(decoding: text.utf8.map { (48...57).contains($0) ? $0 + 49 : $0 }, as: UTF8.self)
     }
 
     private static func input(_ digest: Digest) -> Pb_Input { .with { $0.digest = digest.description } }

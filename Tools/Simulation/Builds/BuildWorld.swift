@@ -33,6 +33,7 @@ final class BuildWorld {
     var announced: [CacheKey: [(node: PeerID, since: MonotonicInstant)]] = [:]
     /// Builds that have not ended.
     private(set) var open: Int
+    private var images: [CacheKey: LayerDescriptor] = [:]
     private var heap = EventHeap<() -> Void>()
     private let faults: [(fault: BuildScript.Fault, node: Int, second: Int)]
 
@@ -48,15 +49,20 @@ final class BuildWorld {
             after(.seconds(second)) { self.apply(fault, to: self.nodes[node]) }
         }
         for node in nodes where node.isUp { node.refreshView(of: nodes) }
+        if settings.hasHistory, settings.placement == .scored { recallEarlierBuilds() }
         for build in workload.builds { after(.seconds(build.arrivalSeconds)) { self.submit(build) } }
     }
 
     subscript(peer: PeerID) -> SimulatedNode { nodes[Int(peer.rawValue) - 1] }
 
+    func nodes(_ peers: [PeerID]) -> [SimulatedNode] { peers.map { self[$0] } }
+
     /// Whether a build may fail: one fault, or lost nodes alone, are never a reason.
     var excusesFailures: Bool {
         faults.count { [.split, .reset, .fill, .refuse].contains($0.fault) } > 0 && faults.count > 1
     }
+
+    func hasOtherFaults(than kind: BuildScript.Fault) -> Bool { faults.contains { $0.fault != kind } }
 
     func after(_ delay: Duration, _ happening: @escaping () -> Void) { heap.plan(happening, at: now + delay) }
 
@@ -87,9 +93,18 @@ final class BuildWorld {
 
     // MARK: Clients
 
+    /// Each build has run once before, at any home, which has told the keepers of times. No result is left of that.
+    private func recallEarlierBuilds() {
+        var random = SplitMix64(seed: ~settings.seed)
+        for build in workload.builds {
+            let home = nodes[random.below(nodes.count)].home
+            for (name, seconds) in workload.earlierRun(of: build, &random) { home.learn(name, seconds: seconds) }
+        }
+    }
+
     /// The client goes to any node that is there.
     private func submit(_ build: BuildWorkload.Build) {
-        let living = nodes.filter(\.isUp)
+        let living = nodes.filter { $0.isUp && $0.drain == nil }
         guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
         living[random.below(living.count)].home.begin(build)
     }
@@ -97,7 +112,10 @@ final class BuildWorld {
     func ended(_ build: BuildWorkload.Build) {
         open -= 1
         outcome.seconds = (now - .zero).inSeconds
+        outcome.buildSeconds += outcome.seconds - build.arrivalSeconds
         guard build.isSmall else { return }
+        outcome.smallBuilds += 1
+        outcome.smallSeconds += outcome.seconds - build.arrivalSeconds
         outcome.smallSecondsMax = max(outcome.smallSecondsMax, outcome.seconds - build.arrivalSeconds)
     }
 
@@ -105,14 +123,11 @@ final class BuildWorld {
 
     private func apply(_ fault: BuildScript.Fault, to node: SimulatedNode) {
         switch fault {
-        case .kill:
-            node.isUp = false
-            node.disturb(for: nil)
-            audit.note(deathOf: node)
-            node.executor.vanish()
-            for build in node.home.builds { after(.seconds(1)) { self.submit(build) } }
-            node.home.builds = []
-            changeMembers([node])
+        case .kill: stop(node)
+        case .drain:
+            guard node.isUp, node.drain == nil else { break }
+            node.drain = SimulatedDrain(node)
+            for other in nodes { other.after(network.noticeTime()) { other.hearLoad(of: node) } }
         case .join:
             node.isUp = true
             node.disturb(for: .zero)
@@ -128,6 +143,17 @@ final class BuildWorld {
             node.disturb(for: nil)
             if fault == .refuse { node.refusesSteps = true } else { node.claims.isDeaf = true }
         }
+    }
+
+    /// The node is gone for good, and its clients go to another one.
+    func stop(_ node: SimulatedNode) {
+        node.isUp = false
+        node.disturb(for: nil)
+        audit.note(deathOf: node)
+        node.executor.vanish()
+        for build in node.home.builds { after(.seconds(1)) { self.submit(build) } }
+        node.home.builds = []
+        changeMembers([node])
     }
 
     private func split(behind last: SimulatedNode) {
@@ -148,16 +174,19 @@ final class BuildWorld {
 
     // MARK: Layers
 
-    /// Times count: a step that runs twice makes two layers.
+    /// Times count: a step that runs twice makes two layers. An image has the same ones whenever it is pulled.
     func makeLayer(_ layer: Layer) -> LayerDescriptor {
+        if let known = images[layer.key] { return known }
         layers.append(layer)
         let bytes = (0..<Digest.byteCount).map { UInt8(truncatingIfNeeded: (layers.count - 1) >> (8 * $0)) }
         guard let id = Digest(bytes: bytes) else { preconditionFailure("a digest of \(bytes.count) bytes") }
-        return LayerDescriptor(id: id, bytes: layer.bytes)
+        var made = LayerDescriptor(id: id, bytes: layer.bytes)
+        if layer.parent == nil { images[layer.key] = made } else { made.created = now.nanoseconds }
+        return made
     }
 }
 
 extension LayerDescriptor {
     /// Its place among the layers of a simulation.
-    var number: Int { id.bytes.prefix(4).reversed().reduce(0) { $0 << 8 | Int($1) } }
+    var number: Int { Int(id.bytes.withUnsafeBytes { UInt32(littleEndian: $0.loadUnaligned(as: UInt32.self)) }) }
 }

@@ -26,6 +26,7 @@ final class SimulatedExecution {
     let home: PeerID
     /// Nodes that it must not be given back for; nil when it has to stay.
     let shunned: [PeerID]?
+    var outlook: StepOutlook?
     var course = StepCourse()
     /// Tells the home; nil once that was done, or the home wants it no more.
     var answer: ((Outcome) -> Void)?
@@ -65,6 +66,8 @@ final class SimulatedRun {
     /// All nodes that were asked for its key.
     var arbiters: [PeerID] = []
     var phase = Phase.fetching
+    /// Steps that got a slot while it waited: of builds that their homes take for small, and of others.
+    var passers = (small: 0, others: 0)
     /// The layer that it made.
     var made: Int?
 
@@ -74,6 +77,8 @@ final class SimulatedRun {
         self.first = first
         since = node.world.now
     }
+
+    var isOfSmallBuild: Bool { first.cost.isOfSmallBuild }
 
     var key: CacheKey { first.assignment.key }
 }

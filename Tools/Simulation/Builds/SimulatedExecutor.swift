@@ -12,8 +12,8 @@ final class SimulatedExecutor {
 
     private unowned let node: SimulatedNode
     private(set) var runs: [SimulatedRun] = []
-    /// Steps that fetch their inputs.
-    private(set) var arriving = 0
+    /// The outlook of each step that fetches its inputs.
+    private(set) var arriving: [StepOutlook?] = []
     /// When the last step came, or got its claim.
     private(set) var begunAt = MonotonicInstant.zero
     /// Executions whose homes have no answer yet.
@@ -22,6 +22,9 @@ final class SimulatedExecutor {
     private var world: BuildWorld { node.world }
 
     init(_ node: SimulatedNode) { self.node = node }
+
+    /// Steps that a drain waits for.
+    var stepCount: Int { max(open.count, runs.count) }
 
     func execute(_ execution: SimulatedExecution, answer: @escaping (SimulatedExecution.Outcome) -> Void) {
         execution.answer = answer
@@ -158,17 +161,21 @@ final class SimulatedExecutor {
         runs.append(run)
         if execution.cost.takesSlot { begunAt = world.now }
         seat(execution, at: run)
-        if execution.cost.takesSlot { arriving += 1 }
+        if execution.cost.takesSlot { arriving.append(execution.outlook) }
         if let claim {
             keep(claim, for: run)
             if let record = node.store.record(of: run.key) { return end(run, .merged(record)) }
         }
-        node.store.fetchInputs(of: run) { [self] failure in
+        node.store.fetch(execution.assignment.inputs, while: { run.phase == .fetching }) { [self] failure in
             if let failure { return end(run, failure) }
             guard execution.cost.takesSlot else { return begin(run) }
-            arriving -= 1
+            arrived(run)
             node.slots.add(run)
         }
+    }
+
+    private func arrived(_ run: SimulatedRun) {
+        if let index = arriving.firstIndex(of: run.first.outlook) { arriving.remove(at: index) }
     }
 
     /// The run has its slot, or needs none.
@@ -211,6 +218,6 @@ final class SimulatedExecutor {
         for claim in run.claims ?? [] { claim.end(with: outcome?.record.map { .record($0) }) }
         run.joiners = []
         guard run.first.cost.takesSlot else { return }
-        if phase == .fetching { arriving -= 1 } else { node.slots.remove(run) }
+        if phase == .fetching { arrived(run) } else { node.slots.remove(run) }
     }
 }

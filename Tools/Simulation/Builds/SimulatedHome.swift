@@ -4,7 +4,7 @@ internal import LLB
 internal import OCI
 internal import Solver
 
-/// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `Placer` and `Dispatcher`.
+/// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `Placer`, `StepTimes` and `Dispatcher`.
 final class SimulatedHome {
     /// The work on a vertex, until it is stopped.
     private final class Job {
@@ -22,11 +22,10 @@ final class SimulatedHome {
     private(set) var solver = Solver()
     /// Those that have not ended.
     var builds: [BuildWorkload.Build] = []
-    /// Times that the solver heard of a lost node or input.
-    private(set) var losses = 0
     private var jobs: [VertexID: Job] = [:]
     private var placements: PlacementQueue
     private var placing: [PlacementID: (PeerID?) -> Void] = [:]
+    private var keepers = TimeKeepers()
     private var placementCount = 0
     private var world: BuildWorld { node.world }
 
@@ -41,13 +40,27 @@ final class SimulatedHome {
     func begin(_ build: BuildWorkload.Build) {
         builds.append(build)
         tell(.requested(build: "\(build.number)", session: "", graph: build.graph, edges: [build.target]))
+        guard world.settings.placement == .scored else { return }
+        let (seconds, unknown) = placements.expected(of: build.graph)
+        tell(.expected(build: "\(build.number)", seconds))
+        let questions = keepers.questions(for: unknown, home: node.id, peers: node.peers)
+        world.network.ask(questions.map(\.keeper), for: node, within: .seconds(1)) { keeper in
+            keeper.home.placements.known(questions.first { $0.keeper == keeper.id }?.names ?? [])
+        } then: { [self] answers in
+            for (name, seconds) in answers.flatMap({ $0.sorted { $0.key < $1.key } }) { decide(.ran(name, seconds: seconds)) }
+            tell(.expected(build: "\(build.number)", placements.expected(of: build.graph).seconds))
+        }
+    }
+
+    /// A step of one of its builds has run for so many seconds.
+    func learn(_ name: String, seconds: Double) {
+        guard world.settings.placement == .scored else { return }
+        decide(.ran(name, seconds: seconds))
+        let keeper = TimeKeepers.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map { world[$0] }
+        if let keeper, keeper !== node, node.reaches(keeper) { keeper.home.decide(.ran(name, seconds: seconds)) }
     }
 
     func tell(_ event: SolverEvent) {
-        switch event {
-        case .nodeLost, .inputLost: losses += 1
-        default: break
-        }
         for effect in solver.handle(event) { carryOut(effect) }
     }
 
@@ -81,11 +94,11 @@ final class SimulatedHome {
                 }
             }
         case .run(let assignment):
-            world.audit.note(assignment, of: solver.builds(of: assignment.vertex), at: node)
             start(assignment.vertex) { job, report in
                 let names = assignment.rest.compactMap { self.solver.vertex($0)?.name }
                 var request = PlacementRequest(assignment: assignment, segment: names)
                 request.step = self.solver.builds(of: assignment.vertex).first.map { SlotRequest(build: $0) }
+                request.step?.outlook = self.solver.outlook(of: assignment.vertex)
                 self.dispatch(StepMoves(request), job, report)
             }
         case .cancel(let id):
@@ -104,7 +117,7 @@ final class SimulatedHome {
 
     private func end(_ name: BuildID, _ result: Result<Assignment.Input, VertexFailure>) {
         guard let index = builds.firstIndex(where: { $0.number == Int(name) }) else { return }
-        world.audit.note(end: result, of: name, at: node)
+        world.audit.note(end: result, of: name)
         world.ended(builds.remove(at: index))
         node.after(.milliseconds(100)) { self.tell(.released(build: name)) }
     }
@@ -169,6 +182,7 @@ final class SimulatedHome {
             let execution = SimulatedExecution(
                 moves.request.assignment, cost: cost, build: solver.builds(of: id).first ?? "", home: node.id,
                 shunned: world.settings.placement == .random ? nil : shunned)
+            execution.outlook = moves.request.step?.outlook
             send(execution, to: world[peer], for: job) { [self] outcome in
                 switch outcome {
                 case .givenBack(let free) where moves.givenBack(for: free): dispatch(moves, job, report)
@@ -177,7 +191,8 @@ final class SimulatedHome {
                 case .refused(let failure): report(.refused(id, Refusal(node: peer, name: "\(peer)", failure: failure)))
                 case .merged(let record): report(.finished(id, record.result, .merged(with: record.result.holders[0])))
                 case .executed(let record):
-                    decide(.ran(moves.request.segment.first ?? "", seconds: cost.seconds))
+                    learn(moves.request.segment.first ?? "", seconds: cost.seconds)
+                    report(.timed(id, seconds: cost.seconds))
                     report(.finished(id, record.result, .executed(on: peer)))
                 }
             }
@@ -190,6 +205,7 @@ final class SimulatedHome {
         then: @escaping (SimulatedExecution.Outcome?) -> Void
     ) {
         let stream = world.network.open(from: node, to: executor)
+        stream.carriesStep = true
         var isAwaited = true
         let finish = { [self] () -> Bool in
             guard isAwaited else { return false }
@@ -198,7 +214,10 @@ final class SimulatedHome {
             return true
         }
         stream.openerLost = { if finish() { then(nil) } }
-        stream.serverLost = { executor.executor.withdraw(execution, isLost: true) }
+        // A stream that a drain has reset is no lost home.
+        stream.serverLost = { [node] in
+            executor.executor.withdraw(execution, isLost: executor.drain == nil || !executor.reaches(node))
+        }
         job.withdraw = { [world] in
             guard finish() else { return }
             stream.send(to: executor) {
@@ -235,12 +254,7 @@ final class SimulatedHome {
             switch effect.order {
             case .survey: node.after(.zero) { [self] in decide(.surveyed(id, home: node.described, peers: node.known)) }
             case .ask(let question):
-                world.network.ask((question.asksHome ? [node.id] : []) + question.peers, for: node, within: .seconds(1))
-                {
-                    $0.offer(question)
-                } then: {
-                    self.decide(.offered(id, $0))
-                }
+                node.offers(question, isWaiting: false, within: .seconds(1)) { self.decide(.offered(id, $0)) }
             case .settle(let decision): placing.removeValue(forKey: id)?(decision?.node)
             }
         }

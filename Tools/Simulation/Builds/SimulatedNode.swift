@@ -8,6 +8,7 @@ final class SimulatedNode {
 
     unowned let world: BuildWorld
     let id: PeerID
+    private let slotCount: Int
     private(set) lazy var home = SimulatedHome(self)
     private(set) lazy var executor = SimulatedExecutor(self)
     private(set) lazy var slots = SimulatedSlots(self)
@@ -20,6 +21,8 @@ final class SimulatedNode {
     /// How many times as slow as others its link is.
     var slowness = 1
     var refusesSteps = false
+    /// Nil while it is in service.
+    var drain: SimulatedDrain?
     /// Until then a fault of this node excuses what it costs.
     private(set) var disturbedUntil = MonotonicInstant(nanoseconds: -1)
     /// The other nodes that it believes to be there, by id, and the same with the loads that it heard last.
@@ -28,6 +31,7 @@ final class SimulatedNode {
 
     init(number: Int, in world: BuildWorld) {
         self.world = world
+        slotCount = world.settings.slots
         id = PeerID(rawValue: UInt64(number + 1))
     }
 
@@ -38,7 +42,7 @@ final class SimulatedNode {
     var described: KnownNode {
         let load = slots.current
         return KnownNode(
-            peer: id, standing: refusesSteps ? .unable : .well, slots: world.settings.slots, running: load.running,
+            peer: id, standing: drain != nil ? .draining : refusesSteps ? .unable : .well, slots: world.settings.slots, running: load.running,
             queued: load.queued)
     }
 
@@ -82,15 +86,38 @@ final class SimulatedNode {
         }
     }
 
-    /// What a step with these layers would cost here.
-    func offer(_ question: PlacementQuestion) -> Candidate {
-        let load = Candidate.load(slots.current, arriving: executor.arriving, slots: world.settings.slots)
-        let input = question.layers.prefix(question.primary)
+    /// News of a drain spreads as that of a member does.
+    func hearLoad(of other: SimulatedNode) {
+        if reaches(other), let place = peers.firstIndex(of: other.id) { known[place] = other.described }
+    }
+
+    /// Asks nodes what a step would cost them; a peer that drains makes no offer.
+    ///
+    /// `isWaiting`: the step is in this node's queue.
+    func offers(
+        _ question: PlacementQuestion, isWaiting: Bool, within limit: Duration, then: @escaping ([Candidate]) -> Void
+    ) {
+        world.network.ask((question.asksHome ? [id] : []) + question.peers, for: self, within: limit) {
+            $0 === self || $0.drain == nil ? $0.offer(question, isWaiting: isWaiting && $0 === self) : nil
+        } then: {
+            then($0.compactMap { $0 })
+        }
+    }
+
+    private func offer(_ question: PlacementQuestion, isWaiting: Bool) -> Candidate {
+        let slots = slots
+        let load = Candidate.load(slots.current, arriving: executor.arriving.count, slots: slotCount)
         var offer = Candidate(
-            peer: id, slots: world.settings.slots, running: load.running, queued: load.queued,
-            bytesToPull: store.missingBytes(of: question.layers),
-            holdsPrimaryInput: !input.isEmpty && input.allSatisfy(store.holds), seeksSlots: slots.seeksSlots)
-        offer.lendsSlot = question.step.map(slots.wouldLend) ?? false
+            peer: id, slots: slotCount, running: load.running, queued: load.queued, bytesToPull: 0,
+            seeksSlots: slots.seeksSlots)
+        if !question.layers.isEmpty {
+            offer.bytesToPull = store.missingBytes(of: question.layers)
+            offer.holdsPrimaryInput = question.primary > 0 && question.layers.prefix(question.primary).allSatisfy(store.holds)
+        }
+        if let step = question.step {
+            offer.lendsSlot = !step.build.isEmpty && slots.wouldLend(to: step)
+            offer.waitSeconds = step.outlook.map { slots.expectedWait(of: $0, isWaiting: isWaiting) }
+        }
         return offer
     }
 }

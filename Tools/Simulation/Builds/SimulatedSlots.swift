@@ -11,6 +11,9 @@ final class SimulatedSlots {
     /// The oldest first.
     private(set) var waiting: [SimulatedRun] = []
     private var movable: [QueueRelief.Step] = []
+    private(set) var current = (running: 0, queued: 0)
+    /// A step that goes anywhere does so until it leaves the queue; peers ask for that millions of times.
+    private var wasSeeking = false
     private var isScouting = false
     private var wakeAt: MonotonicInstant?
     /// The steps that run, with the work that each had left at `countedAt`.
@@ -27,11 +30,16 @@ final class SimulatedSlots {
         relief = QueueRelief(node: node.id)
     }
 
-    var current: (running: Int, queued: Int) { (queue.runningCount, queue.waitingCount) }
-
-    var seeksSlots: Bool { movable.contains { $0.goesAnywhere(at: world.now) } }
+    var seeksSlots: Bool {
+        if !wasSeeking { wasSeeking = movable.contains { [now = world.now] in $0.goesAnywhere(at: now) } }
+        return wasSeeking
+    }
 
     func wouldLend(to step: SlotRequest) -> Bool { queue.wouldLend(to: step, at: world.now) }
+
+    func expectedWait(of step: StepOutlook, isWaiting: Bool) -> Double {
+        queue.expectedWait(of: step, behind: node.executor.arriving, isWaiting: isWaiting, at: world.now)
+    }
 
     func add(_ run: SimulatedRun) {
         let execution = run.first
@@ -40,9 +48,9 @@ final class SimulatedSlots {
         if let shunned = execution.shunned, world.settings.movesSteps {
             movable.append(
                 QueueRelief.Step(
-                    number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned))
+                    number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned, outlook: execution.outlook))
         }
-        decide(.requested(run.number, SlotRequest(build: execution.build, isFromPeer: execution.home != node.id)))
+        decide(.requested(run.number, SlotRequest(build: execution.build, isFromPeer: execution.home != node.id, outlook: execution.outlook)))
         if !isScouting { scoutLater() }
     }
 
@@ -73,11 +81,14 @@ final class SimulatedSlots {
     private func take(_ number: Int) -> SimulatedRun? {
         guard let index = waiting.firstIndex(where: { $0.number == number }) else { return nil }
         movable.removeAll { $0.number == number }
+        wasSeeking = false
         return waiting.remove(at: index)
     }
 
     private func decide(_ event: SlotQueue.Event) {
-        for case .grant(let number, _) in queue.handle(event, at: world.now) {
+        let effects = queue.handle(event, at: world.now)
+        current = (queue.runningCount, queue.waitingCount)
+        for case .grant(let number, _) in effects {
             guard let run = take(number) else { continue }
             world.audit.note(run, passes: waiting)
             node.executor.begin(run)
@@ -100,9 +111,7 @@ final class SimulatedSlots {
                 world.outcome.moves += 1
                 node.executor.end(run, .givenBack(for: free))
             case .ask(let question):
-                return world.network.ask(question.peers, for: node, within: QueueRelief.answerLimit) {
-                    $0.offer(question)
-                } then: {
+                return node.offers(question, isWaiting: true, within: QueueRelief.answerLimit) {
                     self.scout(.offered($0))
                 }
             }

@@ -18,6 +18,8 @@ final class SimulatedStore {
     /// As `RecordIndex` and `LeaseRenewal` have them.
     private static let leaseTime = Duration.seconds(30)
     static let renewalPeriod = Duration.seconds(8)
+    /// As `LayerPuller` has it.
+    private static let holdersMax = 4
     static let diskFull = SimulatedExecution.Outcome.refused(VertexFailure("the disk is full", blame: .node(.disk)))
 
     private unowned let node: SimulatedNode
@@ -25,6 +27,8 @@ final class SimulatedStore {
     var capacity: Int64?
     /// When the last layer came.
     private(set) var grewAt = MonotonicInstant.zero
+    /// Results that its own steps have made.
+    private(set) var made: UInt64 = 0
     private var layers: [Int: Held] = [:]
     private var total: Int64 = 0
     private var records: [CacheKey: FoundRecord] = [:]
@@ -48,6 +52,12 @@ final class SimulatedStore {
     /// Its record of a key; a record goes with any of its layers.
     func record(of key: CacheKey) -> FoundRecord? {
         records[key].flatMap { $0.result.layers.allSatisfy(holds) ? $0 : nil }
+    }
+
+    /// All its records, in the order in which their layers were made.
+    var results: [FoundRecord] {
+        records.filter { $0.key == $0.value.canonicalKey }.keys.compactMap(record)
+            .sorted { $0.result.layers.last?.number ?? 0 < $1.result.layers.last?.number ?? 0 }
     }
 
     /// The same for a peer, who may come for the layers.
@@ -77,6 +87,7 @@ final class SimulatedStore {
                 key: run.key, bytes: run.first.cost.bytes, parent: root.layers.last?.number,
                 inputs: assignment.inputs.compactMap { $0.chain.layers.last?.number }))
         insert(layer)
+        made += 1
         run.made = layer.number
         let record = FoundRecord(
             canonicalKey: run.key, result: VertexResult(outputs: [root.appending(layer)], holders: [node.id]))
@@ -101,15 +112,34 @@ final class SimulatedStore {
 
     // MARK: Pulls
 
-    /// Brings the inputs here, layer by layer; `then` gets what ends the run, if something does.
-    func fetchInputs(of run: SimulatedRun, then: @escaping (SimulatedExecution.Outcome?) -> Void) {
-        guard run.phase == .fetching else { return }
-        for (index, input) in run.first.assignment.inputs.enumerated() {
+    /// Takes over the result of a node that drains, unless it has one of that key; `then` hears whether it has one now.
+    func copy(_ offered: FoundRecord, then: @escaping (Bool) -> Void) {
+        guard record(of: offered.canonicalKey) == nil else { return then(true) }
+        let tree = Assignment.Input(chain: LayerChain(offered.result.layers), holders: offered.result.holders)
+        fetch([tree], while: { true }) { [self] failure in
+            var own = offered
+            own.result.holders = [node.id]
+            if failure == nil { add(own, as: [own.canonicalKey]) }
+            then(failure == nil)
+        }
+    }
+
+    /// Brings the trees here, layer by layer; `then` gets what ends a run that needs them, if something does.
+    ///
+    /// Nodes that are not known to hold a layer are asked when none of the known ones gives it.
+    func fetch(
+        _ inputs: [Assignment.Input], while isWanted: @escaping () -> Bool,
+        then: @escaping (SimulatedExecution.Outcome?) -> Void
+    ) {
+        guard isWanted() else { return }
+        for (index, input) in inputs.enumerated() {
             guard let layer = input.chain.layers.first(where: { !holds($0) }) else { continue }
-            let again = { self.fetchInputs(of: run, then: then) }
+            let again = { self.fetch(inputs, while: isWanted, then: then) }
             guard pulls[layer.number] == nil else { return pulls[layer.number, default: []].append(again) }
-            let sources = input.holders.map { world[$0] }.filter { node.reaches($0) && $0.store.holds(layer) }
-            guard let source = sources.min(by: { $0.store.sendsUntil < $1.store.sendsUntil }) else {
+            let gives = { [node] (other: SimulatedNode) in node.reaches(other) && other.store.holds(layer) }
+            let known = input.holders.map { world[$0] }.filter(gives).prefix(Self.holdersMax)
+            let source = known.min { $0.store.sendsUntil < $1.store.sendsUntil }
+            guard let source = source ?? node.peers.map({ world[$0] }).first(where: gives) else {
                 return node.after(.seconds(1)) { then(.inputLost(index)) }
             }
             guard makeRoom(for: layer.bytes) else { return then(Self.diskFull) }

@@ -1,0 +1,64 @@
+internal import LLB
+internal import OCI
+
+/// The expected times of a build's steps: the chains that they begin, and their sum.
+struct BuildForecast: Sendable {
+    private struct Step: Hashable, Sendable {
+        /// Nil for a step that the home has not seen.
+        var seconds: Double?
+        var isSpared = false
+    }
+
+    /// Only steps take a slot: other operations count as no time.
+    private var steps: [VertexID: Step] = [:]
+    private var chains: [VertexID: Double] = [:]
+    /// Of the steps that no record has spared.
+    private var knownSeconds = 0.0
+    private var unseen = 0
+
+    /// Takes the times of the build's steps by their digests; those that it has already stay.
+    mutating func expect(_ seconds: [Digest: Double], of held: [VertexID], in live: [VertexID: LiveVertex]) {
+        let learned = held.filter { seconds[$0.digest] != nil && steps[$0] == Step() }
+        for id in learned { set(id, Step(seconds: seconds[id.digest])) }
+        // A build may make thousands of requests: each costs as much as it brings.
+        let vertices = held.filter { !learned.isEmpty || chains[$0] == nil }.compactMap { live[$0] }
+        // A vertex comes to the graph after its inputs.
+        for vertex in vertices.sorted(by: { $0.serial > $1.serial }) {
+            if case .exec = vertex.vertex.operation.op, steps[vertex.id] == nil {
+                set(vertex.id, Step(seconds: seconds[vertex.id.digest], isSpared: vertex.isReported))
+            }
+            let own = steps[vertex.id].map { $0.seconds ?? StepOutlook.unseenSeconds } ?? 0
+            chains[vertex.id] = own + vertex.consumers.reduce(0) { max($0, chains[$1] ?? 0) }
+        }
+    }
+
+    /// The step need not run.
+    mutating func spare(_ id: VertexID) { if steps[id] != nil { set(id, Step(isSpared: true)) } }
+
+    /// The step has run for so many seconds.
+    mutating func ran(_ id: VertexID, seconds: Double) {
+        if steps[id] != nil { set(id, Step(seconds: StepOutlook.clamped(seconds))) }
+    }
+
+    func outlook(of id: VertexID) -> StepOutlook? {
+        guard let step = steps[id] else { return nil }
+        return StepOutlook(
+            seconds: step.seconds ?? Placement.runSecondsDefault, chainSeconds: chains[id] ?? 0,
+            buildSeconds: knownSeconds,
+            isSmall: knownSeconds + Double(unseen) * Placement.runSecondsDefault <= StepOutlook.smallSecondsMax)
+    }
+
+    private mutating func set(_ id: VertexID, _ step: Step) {
+        for (step, sign) in [(steps.updateValue(step, forKey: id), -1), (step, 1)] {
+            guard let step, !step.isSpared else { continue }
+            if let seconds = step.seconds { knownSeconds += Double(sign) * seconds } else { unseen += sign }
+        }
+    }
+}
+
+extension Solver {
+    /// The outlook of a step for the build that needs it soonest; nil for other operations, and before `.expected`.
+    package func outlook(of id: VertexID) -> StepOutlook? {
+        builds(of: id).compactMap { forecasts[$0]?.outlook(of: id) }.max { $0.urgency < $1.urgency }
+    }
+}
