@@ -51,6 +51,7 @@ package struct ExecutionService: Sendable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
             execution.buildPriority = BuildPriority(code: request.priority)
+            if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
             if !request.keyInBuild.isEmpty {
                 execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
             }

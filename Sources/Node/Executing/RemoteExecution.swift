@@ -107,6 +107,7 @@ package struct RemoteExecution: Sendable {
             $0.ignoresCache = execution.ignoresCache
             if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
             $0.priority = Int32(execution.buildPriority.rawValue)
+            if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }
             $0.debuggable = execution.leftovers != nil
             $0.movable = execution.shunned != nil
             $0.shunned = execution.shunned?.map(\.rawValue) ?? []

@@ -36,6 +36,7 @@ struct PeerServer: Sendable {
     let sessions: SessionServer
     let contents: ContentDigests
     let copies: ContextCopies
+    let times: StepTimes
     let history: HistoryServer
     let logger: Logger
     /// A call that is for a build names it, and finds the queue of spans here.
@@ -55,7 +56,7 @@ struct PeerServer: Sendable {
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = home.solver] asker in await solver.session(of: asker) })
         (exports, sessions, contents) = (home.exports, home.sessions, home.contents)
-        copies = home.copies
+        (copies, times) = (home.copies, home.times)
         self.history = history
         scope = BuildScope(build: "", spans: spans)
         self.logger = logger
@@ -88,6 +89,7 @@ struct PeerServer: Sendable {
         case .have: try await have(stream)
         case .claim: try await executing.board.serve(stream, from: peer)
         case .offer: try await offer(stream)
+        case .times: try await times.serve(stream)
         case .execute: try await execution.serve(stream)
         case .export, .attestedExport: try await exports.serve(stream)
         case .cachePush: try await CachePushService(exports).serve(stream)
@@ -160,9 +162,11 @@ struct PeerServer: Sendable {
             $0.speed = 1
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
-        if !request.group.isEmpty {
-            let step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
-            answer.lendsSlot = await executing.slots.wouldLend(to: step)
+        var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
+        if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
+        if !request.group.isEmpty { answer.lendsSlot = await executing.slots.wouldLend(to: step) }
+        if let outlook = step.outlook {
+            answer.waitSeconds = await executing.executor.waiting.expectedWait(of: outlook, for: executing.slots)
         }
         try await stream.send(answer)
         await stream.finish()
