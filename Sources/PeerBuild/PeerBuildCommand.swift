@@ -24,6 +24,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
         // A reader that goes away is an error of the write, not the end of the process.
         signal(SIGPIPE, SIG_IGN)
         do {
+            if try await LinkedPrograms.run(CommandLine.arguments) { return }
             var command = try parseAsRoot()
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()

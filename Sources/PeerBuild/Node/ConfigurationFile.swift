@@ -9,16 +9,20 @@ internal import Worker
 struct ConfigurationFile {
     private let path: String
     private let lines: KeyLines
+    private var idleKeys: Set<String> = []
     private var settings = NodeSettings()
     private var faults: [String] = []
 
-    /// Reads settings from TOML text; `path` is for messages.
-    static func settings(in text: String, path: String) throws(NodeConfigurationError) -> NodeSettings {
+    /// Reads settings from TOML text; `path` is for messages, and `idleKeys` such as `grpc.uid` get a remark, no fault.
+    static func settings(
+        in text: String, path: String, idleKeys: Set<String> = []
+    ) throws(NodeConfigurationError) -> NodeSettings {
         let table: TOMLTable
         do { table = try TOMLTable(string: text) } catch {
             throw NodeConfigurationError(faults: ["\(path): \(Self.reason(error))"])
         }
         var file = ConfigurationFile(path: path, lines: KeyLines(text))
+        file.idleKeys = idleKeys
         file.readRoot(table)
         guard file.faults.isEmpty else { throw NodeConfigurationError(faults: file.faults) }
         return file.settings
@@ -206,6 +210,9 @@ struct ConfigurationFile {
     }
 
     private mutating func unknown(_ place: [String]) {
+        guard !idleKeys.contains(place.joined(separator: ".")) else {
+            return settings.remarks.append("\(origin(place)) has no effect in PeerBuild")
+        }
         faults.append("\(origin(place)) is not a known key")
     }
 

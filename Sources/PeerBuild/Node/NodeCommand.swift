@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import BuildKitAPI
 internal import Foundation
 internal import Glibc
 
@@ -55,20 +56,39 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "Disk space that collections leave to the cache, such as 5GB.") var cacheReserved: String?
     @Option(help: "Disk space that stays free, such as 10GB or 20%.") var cacheMinFree: String?
 
-    func run() async throws {
-        try await Self.serve(try resolved(environment: ProcessInfo.processInfo.environment))
+    func run() async throws { try await run(as: nil) }
+
+    /// Runs the node; as `buildkitd` it has that program's flags and paths too.
+    func run(as buildkitd: BuildkitdArguments?) async throws {
+        let environment = ProcessInfo.processInfo.environment
+        let inherited: InheritedSockets
+        do { inherited = try InheritedSockets(environment: environment) } catch { throw NodeServiceError(error) }
+        let configuration = try resolved(
+            environment: environment, inherited: inherited.addresses.map(\.description), as: buildkitd)
+        try await Self.serve(configuration, inherited: inherited)
     }
 
     /// Flags over environment over file over defaults, checked as a whole.
-    func resolved(environment: [String: String]) throws(NodeConfigurationError) -> NodeConfiguration {
+    func resolved(
+        environment: [String: String], inherited: [String] = [], as buildkitd: BuildkitdArguments? = nil
+    ) throws(NodeConfigurationError) -> NodeConfiguration {
         var file = NodeSettings()
-        if let path = config ?? environment["PEERBUILD_CONFIG"] {
+        let usual = BuildkitdArguments.configurationFile
+        let hasUsual = buildkitd != nil && FileManager.default.fileExists(atPath: usual)
+        if let path = config ?? environment["PEERBUILD_CONFIG"] ?? (hasUsual ? usual : nil) {
             guard let data = FileManager.default.contents(atPath: path) else {
                 throw NodeConfigurationError(faults: ["--config: \"\(path)\" can't be read"])
             }
-            file = try ConfigurationFile.settings(in: String(decoding: data, as: UTF8.self), path: path)
+            file = try ConfigurationFile.settings(
+                in: String(decoding: data, as: UTF8.self), path: path,
+                idleKeys: buildkitd == nil ? [] : BuildkitdArguments.idleKeys)
         }
-        let settings = flags.overriding(NodeSettings(environment: environment)).overriding(file)
+        var settings = flags.overriding(buildkitd?.settings ?? NodeSettings())
+            .overriding(NodeSettings(environment: environment)).overriding(file)
+        try settings.serve(inherited: inherited)
+        if buildkitd != nil {
+            settings = settings.overriding(BuildkitdArguments.defaults(hasKey: settings.values[.clusterKeyFile] != nil))
+        }
         return try settings.configuration(hostName: Self.hostName)
     }
 

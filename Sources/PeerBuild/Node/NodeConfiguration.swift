@@ -100,6 +100,9 @@ struct NodeConfiguration: Sendable, Hashable {
     /// A page; and what a peer keeps of one node.
     static let mapBudgetRange: ClosedRange<Int64> = 1_000...4_000_000
 
+    /// Warnings for the log, of what was asked for and has no effect.
+    var remarks: [String] = []
+
     init(name: String) { self.name = name }
 }
 

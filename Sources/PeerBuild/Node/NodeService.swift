@@ -9,19 +9,22 @@ extension NodeCommand {
     private static let stopGrace = Duration.seconds(3)
 
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
-    static func serve(_ configuration: NodeConfiguration) async throws {
+    static func serve(_ configuration: NodeConfiguration, inherited: InheritedSockets) async throws {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
+        for remark in configuration.remarks { logger.warning("\(remark)") }
         let parameters = try configuration.parameters()
         do {
             try APIAddress.checkExposure(
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
             let service = try await RunningNode.start(
-                parameters, addresses: configuration.apiAddresses, tls: configuration.apiTLS, logger: logger)
+                parameters, addresses: configuration.apiAddresses, inherited: inherited, tls: configuration.apiTLS,
+                logger: logger)
             if !parameters.disk.collects, parameters.disk.minimumFree != nil || parameters.disk.policies != nil {
                 logger.warning(
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
             }
-            await service.untilToldToStop(logger: logger)
+            ServiceNotice.ready.send(logger: logger)
+            await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
             await service.stop(grace: stopGrace)
         } catch {
             throw NodeServiceError(error)
@@ -44,14 +47,16 @@ final class RunningNode: Sendable {
     }
 
     static func start(
-        _ parameters: NodeParameters, addresses: [APIAddress], tls: APITLS?, logger: Logger
+        _ parameters: NodeParameters, addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
+        tls: APITLS?, logger: Logger
     ) async throws -> RunningNode {
         var parameters = parameters
         parameters.treeSender = ClientTreeSender()
         let node = try await Node(parameters, logger: logger)
         do {
             let server = try APIServer(
-                addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
+                addresses: addresses, inherited: inherited, tls: tls, backend: node.builds, cache: node,
+                history: node.history, cluster: node,
                 running: node.history, door: node.door, logger: logger)
             let running = RunningNode(node: node, server: server)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
@@ -72,8 +77,8 @@ final class RunningNode: Sendable {
 
     /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
     ///
-    /// Ends neither the node nor its client API.
-    func untilToldToStop(logger: Logger) async {
+    /// Ends neither the node nor its client API. The service manager gets the `notice` when the drain begins.
+    func untilToldToStop(logger: Logger, notice: ServiceNotice) async {
         let (words, told) = AsyncStream.makeStream(of: Void.self)
         let (firsts, first) = AsyncStream.makeStream(of: Void.self)
         // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
@@ -82,6 +87,7 @@ final class RunningNode: Sendable {
         }
         let drain = Task { [node] in
             for await _ in firsts {
+                notice.send(logger: logger)
                 await node.drainBeforeStop()
                 told.yield()
             }

@@ -59,6 +59,7 @@ extension NodeSettings {
             readLog(&result)
             readTLS(&result)
             result.registries = settings.registries
+            result.remarks = settings.remarks
             result.devices = settings.devices ?? result.devices
             return result
         }

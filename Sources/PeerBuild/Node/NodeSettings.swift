@@ -64,6 +64,8 @@ struct NodeSettings: Sendable {
     var devices: DeviceSettings?
     /// Policies of collections; nil when nobody gives any.
     var policies: [DiskLimits.Policy]?
+    /// Warnings for the log, of what was asked for and has no effect.
+    var remarks: [String] = []
 
     /// What the environment says.
     init(environment: [String: String]) {
@@ -88,6 +90,7 @@ struct NodeSettings: Sendable {
         merged.registries.merge(registries) { $1 }
         merged.devices = devices ?? merged.devices
         merged.policies = policies ?? merged.policies
+        merged.remarks += remarks
         return merged
     }
 }

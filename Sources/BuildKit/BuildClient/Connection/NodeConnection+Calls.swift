@@ -1,5 +1,6 @@
 package import ClientProtocol
 internal import GRPCCore
+internal import LLB
 
 /// Why a call that is no build failed, in the node's words.
 package struct CallFailure: Error, Sendable, CustomStringConvertible {
@@ -12,6 +13,15 @@ package struct CallFailure: Error, Sendable, CustomStringConvertible {
 extension NodeConnection {
     package func clusterStatus() async throws -> Peerbuild_V1_StatusResponse {
         try await call("status") { try await cluster.status(Peerbuild_V1_StatusRequest(), options: Self.options) }
+    }
+
+    /// The workers, as BuildKit's API lists them; a node that drains refuses.
+    package func workers() async throws -> [(id: String, platforms: [String])] {
+        try await call("debug workers") { try await control.listWorkers(.init(), options: Self.options).record }
+            .map { worker in
+                let parts = worker.platforms.map { [$0.os, $0.architecture, $0.variant] }
+                return (worker.id, parts.map { $0.filter { !$0.isEmpty }.joined(separator: "/") })
+            }
     }
 
     /// Explains a build, or the last one without a reference.

@@ -29,17 +29,9 @@ enum WorkerMessage {
     static func version(_ worker: WorkerDescription) -> Moby_Buildkit_V1_Types_BuildkitVersion {
         .with {
             $0.package = "peerbuild"
-            $0.version = release(worker)
+            $0.version = APIRelease.text(ofNode: worker.version)
             $0.dockerfileVersion = worker.dockerfileVersion
         }
-    }
-
-    /// The release of BuildKit whose API nodes have, with the node's own version behind the `+`.
-    ///
-    /// Clients choose what they ask for by this number: docker/build-push-action adds provenance from 0.11 on.
-    static func release(_ worker: WorkerDescription) -> String {
-        let own = worker.version.map { $0.isASCII && ($0.isLetter || $0.isNumber || $0 == ".") ? $0 : "-" }
-        return "v0.32.0+peerbuild." + String(own)
     }
 
     static func platform(_ platform: Platform) -> Pb_Platform {

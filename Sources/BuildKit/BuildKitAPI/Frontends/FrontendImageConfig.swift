@@ -60,7 +60,7 @@ struct FrontendWorker: Encodable {
     static func list(_ worker: WorkerDescription) throws -> String {
         let entry = FrontendWorker(
             id: worker.id, labels: worker.labels, platforms: worker.platforms,
-            buildkitVersion: Version(package: "peerbuild", version: WorkerMessage.release(worker)))
+            buildkitVersion: Version(package: "peerbuild", version: APIRelease.text(ofNode: worker.version)))
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return String(decoding: try encoder.encode([entry]), as: UTF8.self)

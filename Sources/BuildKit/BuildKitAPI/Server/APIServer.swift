@@ -31,7 +31,8 @@ package final class APIServer: Sendable {
     /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode. Without `running` clients can
     /// attach to the builds of this server only.
     package init(
-        addresses: [APIAddress], tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
+        addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
+        tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
         door: ClientDoor = ClientDoor(), logger: Logger
     ) throws(APIServerError) {
@@ -40,7 +41,7 @@ package final class APIServer: Sendable {
         var transports: [HTTP2ServerTransport] = []
         do throws(APIServerError) {
             for address in addresses {
-                let socket = try ListeningSocket.open(address)
+                let socket = try inherited.socket(at: address)
                 sockets.append(socket)
                 transports.append(try Self.transport(on: socket, secured))
             }
@@ -122,7 +123,8 @@ package final class APIServer: Sendable {
     ) throws(APIServerError) -> HTTP2ServerTransport {
         let isTCP = if case .tcp = socket.address { true } else { false }
         do throws(SocketError) {
-            return try HTTP2ServerTransport(listening: socket.descriptor, tls: isTCP ? tls : nil, limits: limits)
+            return try HTTP2ServerTransport(
+                listening: socket.descriptor, isShared: socket.isInherited, tls: isTCP ? tls : nil, limits: limits)
         } catch {
             throw .cannotListen(socket.address, call: error.call, reason: error.reason)
         }

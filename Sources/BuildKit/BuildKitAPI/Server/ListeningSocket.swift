@@ -9,6 +9,8 @@ struct ListeningSocket: Sendable {
     /// The address with its real port.
     let address: APIAddress
     let descriptor: CInt
+    /// Whether socket and name belong to the service manager.
+    var isInherited = false
 
     /// Connections that may wait to be accepted.
     static let backlog: CInt = 1024
@@ -24,7 +26,7 @@ struct ListeningSocket: Sendable {
 
     /// Removes a Unix socket's name; the descriptor belongs to the transport by then.
     func removeName() {
-        if case .unix(let path) = address { unlink(path) }
+        if !isInherited, case .unix(let path) = address { unlink(path) }
     }
 
     private static func openUnix(_ path: String, _ address: APIAddress) throws(APIServerError) -> CInt {

@@ -22,12 +22,16 @@ package final class Socket: ByteChannel {
 
     let descriptor: Int32
     private let watch: SocketWatch
+    private let isShared: Bool
     private let state = Mutex(State())
 
     /// Takes over a descriptor; it is closed also if this throws.
-    package init(_ descriptor: Int32, on watch: SocketWatch) throws(SocketError) {
+    ///
+    /// A socket that `isShared` with another process goes on working there after `close`.
+    package init(_ descriptor: Int32, on watch: SocketWatch, isShared: Bool = false) throws(SocketError) {
         self.descriptor = descriptor
         self.watch = watch
+        self.isShared = isShared
         let flags = fcntl(descriptor, F_GETFL)
         guard flags >= 0, fcntl(descriptor, F_SETFL, flags | O_NONBLOCK) == 0 else { throw SocketError("fcntl") }
         let id = try watch.table.add(self)
@@ -46,7 +50,7 @@ package final class Socket: ByteChannel {
             state.writing.isClosed = true
             return (state.id.take(), [state.reading.waiting.take(), state.writing.waiting.take()])
         }
-        shutdown(descriptor, Int32(SHUT_RDWR))
+        if !isShared { shutdown(descriptor, Int32(SHUT_RDWR)) }
         if let id { watch.table.remove(id, descriptor) }
         for continuation in waiting { continuation?.resume() }
     }
@@ -80,6 +84,8 @@ package final class Socket: ByteChannel {
     /// The next connection of a listening socket; nil once it was closed.
     func accept() async throws -> Int32? {
         while true {
+            // Clients that wait at a shared socket are for the next process.
+            if isShared, state.withLock({ $0.reading.isClosed }) { return nil }
             let accepted = linux_accept(descriptor)
             if accepted >= 0 { return accepted }
             if state.withLock({ $0.reading.isClosed }) { return nil }

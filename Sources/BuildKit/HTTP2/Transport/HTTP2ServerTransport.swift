@@ -27,12 +27,14 @@ package final class HTTP2ServerTransport: ServerTransport {
     private let state = Mutex(State())
 
     /// Serves a socket that listens already; it belongs to the transport from now on.
+    ///
+    /// A socket that `isShared` with another process still listens there when the transport has stopped.
     package init(
-        listening descriptor: Int32, tls: TLSContext?, limits: HTTP2Limits = HTTP2Limits()
+        listening descriptor: Int32, isShared: Bool = false, tls: TLSContext?, limits: HTTP2Limits = HTTP2Limits()
     ) throws(SocketError) {
         let watch = try SocketWatch()
         self.watch = watch
-        source = .listener(try Socket(descriptor, on: watch), tls)
+        source = .listener(try Socket(descriptor, on: watch, isShared: isShared), tls)
         self.limits = limits
     }
 

@@ -1,0 +1,28 @@
+# Three nodes on one machine:
+#   (umask 077; docker run --rm "$PEERBUILD_IMAGE" keygen >key)
+#   docker compose up --wait
+#   docker buildx create --use --driver remote docker-container://peerbuild-a-1
+name: peerbuild
+
+x-node: &node
+  image: ${PEERBUILD_IMAGE:-registry.example/peerbuild:0.1.0}
+  command: [node, --join=a:7946, --join=b:7946, --cluster-key-file=/run/secrets/key]
+  privileged: true
+  init: true
+  restart: unless-stopped
+  # A node drains for 60 s at most.
+  stop_grace_period: 90s
+  secrets: [key]
+  healthcheck:
+    test: [CMD, buildctl, debug, workers]
+    interval: 5s
+
+services:
+  a: {<<: *node, hostname: a, volumes: ["a:/var/lib/peerbuild"]}
+  b: {<<: *node, hostname: b, volumes: ["b:/var/lib/peerbuild"]}
+  c: {<<: *node, hostname: c, volumes: ["c:/var/lib/peerbuild"]}
+
+volumes: {a: {}, b: {}, c: {}}
+
+secrets:
+  key: {file: ./key}
