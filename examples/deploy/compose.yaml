@@ -18,11 +18,11 @@ x-node: &node
     interval: 5s
 
 services:
-  a: {<<: *node, hostname: a, volumes: ["a:/var/lib/peerbuild"]}
-  b: {<<: *node, hostname: b, volumes: ["b:/var/lib/peerbuild"]}
-  c: {<<: *node, hostname: c, volumes: ["c:/var/lib/peerbuild"]}
+  a: {<<: *node, hostname: a, volumes: ["root-a:/var/lib/peerbuild"]}
+  b: {<<: *node, hostname: b, volumes: ["root-b:/var/lib/peerbuild"]}
+  c: {<<: *node, hostname: c, volumes: ["root-c:/var/lib/peerbuild"]}
 
-volumes: {a: {}, b: {}, c: {}}
+volumes: {root-a: {}, root-b: {}, root-c: {}}
 
 secrets:
   key: {file: ./key}

@@ -3,6 +3,7 @@
 #   docker stack deploy --compose-file swarm.yaml peerbuild
 #   docker buildx create --use --driver remote docker-container://peerbuild-node
 # Swarm cannot run privileged containers. So each task starts the node through its machine's Docker, and passes signals on.
+# The node advertises its address in the overlay network; that of its default route holds on one machine only.
 # The machines have to be able to pull the image without the swarm's login.
 version: "3.9"
 
@@ -19,7 +20,7 @@ services:
         export PEERBUILD_CLUSTER_KEY="$$(cat /run/secrets/peerbuild-key)"
         exec docker run --rm --init --privileged --name peerbuild-node --network peerbuild --network-alias peers \
           --volume peerbuild:/var/lib/peerbuild --env PEERBUILD_CLUSTER_KEY --env PEERBUILD_NODE_NAME \
-          "$$IMAGE" node --join peers:7946
+          --entrypoint sh "$$IMAGE" -c 'exec peerbuild-entrypoint node --join peers:7946 --advertise "$$(hostname -i):7946"'
     networks: [peerbuild]
     secrets: [peerbuild-key]
     volumes: ["/var/run/docker.sock:/var/run/docker.sock"]
