@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import BuildClient
 internal import Foundation
+internal import Rootless
 
 /// Which node a command talks to.
 struct NodeOptions: ParsableArguments {
@@ -29,13 +30,14 @@ struct NodeOptions: ParsableArguments {
         let isExplicit: Bool
     }
 
-    /// Flag, then `PEERBUILD_HOST`, then `BUILDKIT_HOST`, then the socket of this machine's node.
+    /// Flag, then `PEERBUILD_HOST`, then `BUILDKIT_HOST`, then the sockets of the user's node and of this machine's.
     func choice(environment: [String: String]) throws(NodeAddressError) -> Choice {
         for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
             guard let text, !text.isEmpty else { continue }
             return Choice(addresses: try NodeAddress.list(text), isExplicit: true)
         }
-        return Choice(addresses: [.standard], isExplicit: false)
+        let own = UserDirectories.current.map { [NodeAddress.unix(path: $0.socket)] } ?? []
+        return Choice(addresses: own + [.standard], isExplicit: false)
     }
 
     var tls: NodeConnection.TLS? {

@@ -20,6 +20,8 @@ package enum OperationError: Error, Hashable, Sendable {
     case entitlementMissing(String)
     /// The step needs a device that this node does not have; the text says which.
     case deviceMissing(String)
+    /// This node is rootless and cannot do the operation as others do; the text says why and what helps.
+    case needsRoot(String)
     /// The step is for a platform that neither the processor nor a registered emulator can run.
     case platformUnsupported(requested: String, host: String)
     /// A system call failed on the trees and files of the operation.
@@ -48,7 +50,7 @@ extension OperationError: CustomStringConvertible {
         case .userNotFound(let name): "unable to find user \(name): no matching entries in passwd file"
         case .groupNotFound(let name): "unable to find group \(name): no matching entries in group file"
         case .entitlementMissing(let name): "\(name) is not allowed"
-        case .deviceMissing(let text): text
+        case .deviceMissing(let text), .needsRoot(let text): text
         case .platformUnsupported(let requested, let host):
             "cannot run a step for \(requested) on \(host): steps run on Linux only"
         case .system(let error): error.description

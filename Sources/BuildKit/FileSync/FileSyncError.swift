@@ -16,7 +16,8 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .system(let call, let path, let code): "\(call) \(path): \(String(cString: strerror(code)))"
+        case .system(let call, let path, let code):
+            "\(call) \(path): \(SystemError(call, code: code).rootlessObstacle ?? String(cString: strerror(code)))"
         case .violation(let what): "the sender or receiver of files broke the protocol: \(what)"
         case .remote(let text): text
         case .endedEarly: "the other side ended the transfer of files before it was complete"

@@ -3,7 +3,7 @@ internal import Files
 internal import Glibc
 internal import Transfer
 
-/// Extended attributes of a path; links are not followed.
+/// Extended attributes of a path, by the names that they have at a node with root; links are not followed.
 enum ExtendedAttributes {
     static let opaqueName = Array("trusted.overlay.opaque".utf8)
 
@@ -19,7 +19,8 @@ enum ExtendedAttributes {
                 guard let value = try Files.ExtendedAttributes.value(of: name, at: text, shown: shown()) else {
                     continue
                 }
-                attributes.append(ExtendedAttribute(name: name.dropLast().map { UInt8(bitPattern: $0) }, value: value))
+                let stored = name.dropLast().map { UInt8(bitPattern: $0) }
+                attributes.append(ExtendedAttribute(name: AttributeNames.current.name(stored: stored), value: value))
             }
         } catch {
             throw SnapshotError(error)
@@ -30,8 +31,9 @@ enum ExtendedAttributes {
     static func set(
         _ attribute: ExtendedAttribute, at path: [UInt8], _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
+        let stored = try stored(attribute.name, shown())
         let result = withCPath(path) { path in
-            withCPath(attribute.name) { name in
+            withCPath(stored) { name in
                 attribute.value.withUnsafeBytes { linux_lsetxattr(path, name, $0.baseAddress, $0.count) }
             }
         }
@@ -42,16 +44,25 @@ enum ExtendedAttributes {
     static func set(
         _ attribute: ExtendedAttribute, on file: FileDescriptor, _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
-        let result = withCPath(attribute.name) { name in
+        let result = withCPath(try stored(attribute.name, shown())) { name in
             attribute.value.withUnsafeBytes { linux_fsetxattr(file.number, name, $0.baseAddress, $0.count) }
         }
         guard result == 0 else { throw .last("fsetxattr", shown()) }
     }
 
+    /// The name on the disk; fails where overlayfs would not show the attribute to steps.
+    private static func stored(_ name: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [UInt8] {
+        guard !AttributeNames.current.isEscaped(name) || UserNamespace.hasKernel(6, 7) else {
+            throw .failed("setxattr", shown(), code: EPERM)
+        }
+        return AttributeNames.current.stored(name)
+    }
+
     static func remove(
         _ name: [UInt8], at path: [UInt8], _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
-        let result = withCPath(path) { path in withCPath(name) { linux_lremovexattr(path, $0) } }
+        let stored = AttributeNames.current.stored(name)
+        let result = withCPath(path) { path in withCPath(stored) { linux_lremovexattr(path, $0) } }
         guard result == 0 || errno == ENODATA else { throw .last("lremovexattr", shown()) }
     }
 }

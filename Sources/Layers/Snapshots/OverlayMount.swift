@@ -1,4 +1,5 @@
 internal import CLinux
+internal import Files
 internal import Glibc
 
 /// Mounts and unmounts overlays.
@@ -22,7 +23,8 @@ enum OverlayMount {
         let code = lowerPointers.withUnsafeBufferPointer { pointers in
             var overlay = linux_overlay(
                 base: copy(base), lowers: pointers.baseAddress, lower_count: pointers.count, upper: copy(upper),
-                work: copy(work), target: copy(target), links: copy(links))
+                work: copy(work), target: copy(target), links: copy(links),
+                has_user_marks: UserNamespace.current == nil ? 0 : 1)
             return linux_mount_overlay(&overlay, &stage)
         }
         guard code == 0 else {

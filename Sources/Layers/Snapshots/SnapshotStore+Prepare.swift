@@ -61,7 +61,7 @@ extension SnapshotStore {
             let rootEntry = try rootEntry(of: chain)
             let top = try stack.last.map { try manifest(of: $0) }
             let needsRoot = top.map { $0.entries.first?.path.isEmpty != true && rootEntry != Self.defaultRoot } ?? true
-            if layers.count == 1, !needsRoot, top?.deletions.isEmpty == true {
+            if layers.count == 1, !needsRoot, let top, top.deletions.isEmpty, !Self.hasEscapedAttributes(top) {
                 return ViewSnapshot(path: root + "/" + layers[0], chain: chain) { [self] in unpin(pinned) }
             }
             let relative = "work/\(nextNumber())"
@@ -92,6 +92,11 @@ extension SnapshotStore {
             unpin(pinned)
             throw error
         }
+    }
+
+    private static func hasEscapedAttributes(_ manifest: LayerManifest) -> Bool {
+        let names = AttributeNames.current
+        return names.isRootless && manifest.entries.contains { $0.attributes.contains { names.isEscaped($0.name) } }
     }
 
     /// The root directory where no layer names it.

@@ -21,7 +21,7 @@ extension Blame {
         case is any ClientFault: self = .work
         case let error as OperationError: self = Self.of(error)
         case let error as SnapshotError: self = Self.of(error)
-        case let error as SystemError: self = Self.ofDisk(error.code)
+        case let error as SystemError: self = Self.of(error)
         case ContentStoreError.diskFull: self = .node(.disk)
         case ContentStoreError.system(_, _, let code): self = Self.ofDisk(code)
         case let error as RegistryError: self = error.isPassing || error.kind == .tls ? .unclear : .work
@@ -40,18 +40,23 @@ extension Blame {
         case .diskFull: .node(.disk)
         case .runtimeMissing: .node(.runtime)
         case .deviceMissing: .node(.device)
+        case .needsRoot: .node(.privileges)
         case .notStarted, .platformUnsupported: .unclear
-        case .system(let error): isOfPaths(error.code) ? .work : ofDisk(error.code)
+        case .system(let error): isOfPaths(error.code) ? .work : of(error)
         }
     }
 
     private static func of(_ error: SnapshotError) -> Blame {
         switch error {
         case .diskFull: .node(.disk)
-        case .system(_, _, let code): ofDisk(code)
+        case .system(let call, _, let code): of(SystemError(call, code: code))
         case .tooManyLayers, .unsupported: .work
         case .unknownLayer, .layerInUse, .corruptLayer, .manifest: .unclear
         }
+    }
+
+    private static func of(_ error: SystemError) -> Blame {
+        error.rootlessObstacle == nil ? ofDisk(error.code) : .node(.privileges)
     }
 
     private static func ofDisk(_ code: Int32) -> Blame {

@@ -180,7 +180,7 @@ package struct Executor: Sendable {
         if let disk, await disk.isForWantOfRoom(error) {
             failure.message += "; without what it wrote, \(await disk.shortage)"
         }
-        guard failure.blame != .work, failure.blame != .node(.device) else { return failure }
+        guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
         guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
         if let lack {

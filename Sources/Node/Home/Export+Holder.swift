@@ -12,15 +12,17 @@ extension Export {
     /// Bytes that stay free beside an export: records, logs and contexts of builds need some.
     private static let reserveBytes: UInt64 = 64 << 20
 
+    /// `despiteRoom` is for layers that a rootless node cannot store.
+    ///
     /// - Returns: the exporter response; nil when the result is to be exported here.
     func sendFromHolder(
         _ exporter: ExporterRequest, _ index: Int, _ trees: [Build.Tree], _ result: BuildResult,
-        _ progress: @escaping OperationContext.Progress
+        _ progress: @escaping OperationContext.Progress, despiteRoom: Bool = false
     ) async throws -> [String: String]? {
         // Blobs one by one go into a store of the client's, which only this node reaches; without a cluster key no other
         // node reaches the client at all.
         guard node.givesSecrets, exporter.attributes["tar"] != "false", build.request.session != nil,
-            !hasRoom(for: trees)
+            despiteRoom || !hasRoom(for: trees)
         else { return nil }
         var request = ImagePush.Request(
             build: build.request.reference, items: try Self.items(trees, result), attributes: attributes(of: exporter),

@@ -86,8 +86,14 @@ struct Export: Sendable {
             if let response = try await sendFromHolder(exporter, index, trees, exported, progress) { return response }
             let held = HeldLayers(node.snapshots)
             defer { held.release() }
-            let input = try input(exporter, try await build.fetch(trees, in: held), exported)
-            return try await send(exporter, input, index, progress)
+            let fetched: [Build.Tree]
+            do { fetched = try await build.fetch(trees, in: held) } catch {
+                guard Blame(of: error) == .node(.privileges),
+                    let response = try await sendFromHolder(exporter, index, trees, exported, progress, despiteRoom: true)
+                else { throw error }
+                return response
+            }
+            return try await send(exporter, try input(exporter, fetched, exported), index, progress)
         }
     }
 

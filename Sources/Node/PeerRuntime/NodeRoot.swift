@@ -7,6 +7,7 @@ internal import Logging
 internal import Records
 internal import Snapshots
 internal import Sodium
+internal import Worker
 
 /// What a node finds in its root directory, or puts there when it starts for the first time.
 struct NodeRoot: Sendable {
@@ -24,6 +25,8 @@ struct NodeRoot: Sendable {
     init(_ settings: NodeParameters, _ logger: Logger) throws {
         let root = settings.root
         lock = try RootLock(root: root)
+        try RootOwners(root: root).adopt()
+        if let summary = StepExecutor.rootlessSummary { logger.notice("\(summary)") }
         try RootHistory(root: root).checkLayerFormat()
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)

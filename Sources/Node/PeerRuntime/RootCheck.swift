@@ -1,6 +1,7 @@
 internal import CLinux
 internal import ClusterModel
 internal import Executing
+internal import Files
 internal import Glibc
 internal import Logging
 internal import Snapshots
@@ -35,8 +36,9 @@ struct RootCheck {
             rmdir(directory)
         }
         guard mkdir(directory, 0o700) == 0 || errno == EEXIST else { throw Self.failed("mkdir", directory) }
-        guard linux_lsetxattr(directory, "trusted.overlay.opaque", "y", 1) == 0 else {
-            throw Self.failed("setxattr trusted.overlay.opaque", directory)
+        let mark = UserNamespace.overlayPrefix + "opaque"
+        guard linux_lsetxattr(directory, mark, "y", 1) == 0 else {
+            throw Self.failed("setxattr \(mark)", directory)
         }
         guard mknod(node, S_IFCHR, 0) == 0 || errno == EEXIST else { throw Self.failed("mknod c 0 0", node) }
     }
@@ -47,7 +49,7 @@ struct RootCheck {
     }
 
     private func refusal(_ what: String, _ code: Int32) -> NodeError {
-        guard code != EPERM || isOverlay else {
+        guard code != EPERM || isOverlay || UserNamespace.current != nil else {
             return .root(
                 root, what + "; run the node as root with CAP_SYS_ADMIN and CAP_MKNOD (in Docker: --privileged)")
         }

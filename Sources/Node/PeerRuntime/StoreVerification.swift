@@ -12,6 +12,7 @@ package final class StoreVerification: Sendable {
     /// - Throws: `StoreVerificationError` when what is damaged is to be set aside while a node runs on `root`,
     ///   `NodeError`, `SnapshotError` or `ContentStoreError` when it cannot be read.
     package init(root: String, settingAside: Bool) throws {
+        try RootOwners(root: root).check()
         do {
             lock = try RootLock(root: root)
         } catch NodeError.rootInUse {

@@ -17,6 +17,7 @@ struct BuildCommand: AsyncParsableCommand {
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
         if detach, !BackgroundClient.isThisProcess { return try leaveToBackground() }
+        if !detach { try await ShownBuild.prepareWithoutRoot(node, environment) }
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
         let world = BuildPlan.World(

@@ -31,6 +31,7 @@ struct ReplayCommand: AsyncParsableCommand {
 
     private func replay() async throws {
         let environment = ProcessInfo.processInfo.environment
+        try await ShownBuild.prepareWithoutRoot(node, environment)
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
         let credentials = try ShownBuild.credentials(environment)

@@ -1,5 +1,6 @@
 internal import BuildClient
 internal import Foundation
+internal import Rootless
 
 /// Runs a build for a command: finds its node, shows the progress, and cancels it when the user wants to leave.
 struct ShownBuild {
@@ -9,6 +10,17 @@ struct ShownBuild {
     let progress: ProgressMode?
     /// Whether this process goes on in the background once the node has the files.
     var detaches = false
+
+    /// Starts the command again as the root of a user namespace, if an ordinary user has to build without a node.
+    ///
+    /// Call it before the command reads its input.
+    static func prepareWithoutRoot(_ node: NodeOptions, _ environment: [String: String]) async throws {
+        let choice = try node.choice(environment: environment)
+        guard NamespaceEntry.isNeeded, !choice.isExplicit else { return }
+        do { _ = try await NodeConnection.firstListening(choice.addresses) } catch is UnreachableError {
+            try NamespaceEntry.enter()
+        }
+    }
 
     func run(_ request: BuildRequest) async throws -> BuildRun.Outcome {
         let embedded = detaches ? nil : try await embeddedNode()

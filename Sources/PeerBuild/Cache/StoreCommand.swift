@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import OCI
 internal import PeerRuntime
+internal import Rootless
 
 /// `peerbuild store`.
 struct StoreCommand: AsyncParsableCommand {
@@ -18,10 +19,11 @@ struct StoreCommand: AsyncParsableCommand {
                 it fetches a whole blob again, from a peer or its registry.
                 """)
 
-        @Option(help: "The node's root directory.") var root = "/var/lib/peerbuild"
+        @Option(help: "The node's root directory.") var root = NodeConfiguration.defaultRoot
         @Flag(help: "Takes damaged layers and blobs out of use.") var repair = false
 
         func run() async throws {
+            try NamespaceEntry.enter()
             let store = try StoreVerification(root: root, settingAside: repair)
             let damagedBlobs = try verifyBlobs(of: store)
             let damagedLayers = try verifyLayers(of: store)

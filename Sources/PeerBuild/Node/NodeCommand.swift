@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Foundation
 internal import Glibc
+internal import Rootless
 
 /// `peerbuild node`.
 struct NodeCommand: AsyncParsableCommand {
@@ -56,6 +57,7 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "Disk space that stays free, such as 10GB or 20%.") var cacheMinFree: String?
 
     func run() async throws {
+        try NamespaceEntry.enter()
         try await Self.serve(try resolved(environment: ProcessInfo.processInfo.environment))
     }
 

@@ -1,13 +1,14 @@
 internal import DiskAccount
 internal import OCI
+internal import Rootless
 internal import Worker
 
 /// All that a node is told from outside, checked as a whole.
 ///
 /// Each value comes from its flag, else its environment variable, else the configuration file, else the default here.
 struct NodeConfiguration: Sendable, Hashable {
-    static let defaultRoot = "/var/lib/peerbuild"
-    static let defaultSocket = "unix:///run/peerbuild/peerbuild.sock"
+    static let defaultRoot = UserDirectories.current?.root ?? "/var/lib/peerbuild"
+    static let defaultSocket = "unix://" + (UserDirectories.current?.socket ?? "/run/peerbuild/peerbuild.sock")
     /// 7946 is the port that users of Serf expect.
     static let defaultBind = "0.0.0.0:7946"
     /// Without a cluster key nothing beyond this machine is served.

@@ -25,7 +25,7 @@ extension Solver {
     package static let refusalsMax = 8
     /// Nodes whose disks a vertex may fill: each loses its cache over it.
     package static let disksFilledMax = 3
-    /// Nodes that may give it back as they lack a device: the one that has it may be the last one asked.
+    /// Nodes that may give it back as they lack a device or root: the one that has it may be the last one asked.
     package static let devicesSoughtMax = 256
 
     mutating func refused(_ id: VertexID, _ refusal: Refusal) {
@@ -36,7 +36,7 @@ extension Solver {
         let refusals = vertex.refusals + [refusal]
         live[id]?.refusals = refusals
         exclude(refusal.node, from: id)
-        let lacking = refusals.count(where: \.isOfDevice)
+        let lacking = refusals.count(where: \.failure.blame.isOfSpecialNeed)
         guard refusals.count - lacking < Self.refusalsMax,
             refusals.count(where: { $0.failure.blame == .unclear }) < Self.unclearFailuresMax,
             refusals.count(where: { $0.failure.blame == .node(.disk) }) < Self.disksFilledMax

@@ -46,6 +46,10 @@ static int mount_by_parameters(const struct linux_overlay *overlay, const char *
         else if (fs_config(context, FSCONFIG_SET_FLAG, "volatile", NULL) && errno != EINVAL)
             error = errno;
     }
+    if (!error && overlay->has_user_marks) {
+        *stage = "fsconfig(userxattr)";
+        if (fs_config(context, FSCONFIG_SET_FLAG, "userxattr", NULL)) error = errno;
+    }
     // A setting that this kernel was built without is off anyway.
     for (int index = 0; index < settings_count && !error; index++)
         if (fs_config(context, FSCONFIG_SET_STRING, settings[index][0], settings[index][1]) && errno != EINVAL)
@@ -73,7 +77,7 @@ static int mount_by_parameters(const struct linux_overlay *overlay, const char *
 static int mount_by_links(const struct linux_overlay *overlay, const char **stage) {
     char options[4096];
     char target[512], name[32];
-    size_t used = (size_t)snprintf(options, sizeof options, "lowerdir=");
+    size_t used = (size_t)snprintf(options, sizeof options, "%slowerdir=", overlay->has_user_marks ? "userxattr," : "");
     int links = open(overlay->links, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     *stage = "open(links)";
     if (links < 0) return errno;
@@ -132,8 +136,10 @@ static void *run(void *argument) {
     request->stage = "chdir";
     if (chdir(request->overlay->base)) return request->error = errno, NULL;
     request->error = mount_by_parameters(request->overlay, &request->stage);
+    // Before 6.5 overlayfs takes every parameter at first, and refuses unknown ones at the end.
     int is_old_kernel = request->error == ENOSYS
-        || (request->error == EINVAL && strcmp(request->stage, "fsconfig(lowerdir+)") == 0);
+        || (request->error == EINVAL
+            && (strcmp(request->stage, "fsconfig(lowerdir+)") == 0 || strcmp(request->stage, "fsconfig(create)") == 0));
     if (is_old_kernel) request->error = mount_by_links(request->overlay, &request->stage);
     return NULL;
 }

@@ -6,7 +6,7 @@ internal import Glibc
 /// A file that has names in other trees too counts by the share of its names that are in this one, so that the shares of all
 /// trees make up what the disk has lost. What file systems share between files of different inodes counts for each of them.
 package struct DiskShare: Sendable, Hashable {
-    private static let attribute = "trusted.peerbuild.bytes"
+    private static let attribute = UserNamespace.notePrefix + "bytes"
     /// The unit of `st_blocks` (stat(3type)).
     private static let blockBytes: Int64 = 512
     /// Digits of the greatest number.

@@ -15,7 +15,7 @@ package struct KeptDirectory: Sendable {
         package var text: String
     }
 
-    private static let attribute = "trusted.peerbuild.use"
+    private static let attribute = UserNamespace.notePrefix + "use"
     private static let textBytesMax = 512
 
     package let path: String

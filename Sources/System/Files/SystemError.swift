@@ -21,7 +21,12 @@ package struct SystemError: Error, Hashable, Sendable, CustomStringConvertible {
     /// Whether the file system or the quota has no room left.
     package var isDiskFull: Bool { code == ENOSPC || code == EDQUOT }
 
-    package var description: String { "\(path.isEmpty ? call : "\(call) \(path)"): \(Self.text(of: code))" }
+    /// Why the call needs a node with root; nil if it failed for another reason.
+    package var rootlessObstacle: String? { UserNamespace.current?.obstacle(to: call, code: code) }
+
+    package var description: String {
+        "\(path.isEmpty ? call : "\(call) \(path)"): \(rootlessObstacle ?? Self.text(of: code))"
+    }
 
     private static func text(of code: Int32) -> String {
         var buffer = [CChar](repeating: 0, count: textBytesMax)

@@ -3,7 +3,7 @@ package import Files
 internal import Glibc
 
 /// A process that this node started, known by its pidfd, so that its number can never mean another.
-package struct ChildProcess {
+package struct ChildProcess: Sendable {
     /// Readable once the process has ended.
     package let pidfd: FileDescriptor
     /// Its number, which means this process until `wait` has returned.
@@ -85,6 +85,22 @@ package struct ChildProcess {
         var request = pollfd(fd: pidfd.number, events: Int16(POLLIN), revents: 0)
         while poll(&request, 1, -1) < 0, errno == EINTR {}
         return linux_reap(pidfd.number)
+    }
+
+    /// Whether `wait` would return at once.
+    package var hasEnded: Bool {
+        var request = pollfd(fd: pidfd.number, events: Int16(POLLIN), revents: 0)
+        return poll(&request, 1, 0) > 0
+    }
+
+    /// Sends SIGKILL to the children of the process; only before `wait`.
+    package func killChildren() {
+        for other in (DirectoryListing.names("/proc") ?? []).compactMap({ Int32($0) }) {
+            // "PID (NAME) STATE PARENT ...", and the name may have any character.
+            let status = FileDescriptor.text(at: "/proc/\(other)/stat")?.utf8.split(separator: UInt8(ascii: ")")).last
+            let parent = status?.split(separator: UInt8(ascii: " ")).dropFirst().first
+            if parent?.elementsEqual("\(pid)".utf8) == true { _ = Glibc.kill(other, SIGKILL) }
+        }
     }
 
     /// Sends SIGKILL; a process that has ended hears nothing.

@@ -12,6 +12,8 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
     case overlay = 4
     /// It has no device of the name that a step asks for; other steps run.
     case device = 5
+    /// It is rootless, and the work needs more; other steps run.
+    case privileges = 6
     /// Something that this version has no word for.
     case other = 7
 
@@ -26,6 +28,7 @@ package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
         case .disk: "disk-unusable"
         case .overlay: "no-overlay"
         case .device: "no-device"
+        case .privileges: "no-privileges"
         case .other: "no-steps"
         }
     }
@@ -45,6 +48,7 @@ extension NodeFault: CustomStringConvertible {
             "overlayfs does not mount; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
         case .device:
             "it has no such device; `buildctl debug workers -v` lists a node's, which files in /etc/cdi and /var/run/cdi name"
+        case .privileges: "it is rootless; a node that runs as root can do this (docs/rootless.md)"
         case .other: "it cannot run steps; its log says why"
         }
     }
@@ -62,6 +66,9 @@ package enum Blame: Hashable, Sendable {
 
 extension Blame {
     private static let unclearCode: UInt32 = 255
+
+    /// Whether the node works, and only lacks something that this piece of work needs.
+    package var isOfSpecialNeed: Bool { self == .node(.device) || self == .node(.privileges) }
 
     /// As peers send it: 0 the work's own, 1 to 7 the node's, 255 unclear.
     package var code: UInt32 {

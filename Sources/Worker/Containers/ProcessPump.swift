@@ -172,7 +172,7 @@ struct ProcessPump {
     }
 
     private mutating func kill() {
-        groups.killAll()
+        groups.killAll(startedBy: runtime)
         killAttempts += 1
         if killAttempts == Self.killAttemptsMax { runtime.kill() }
     }

@@ -36,6 +36,9 @@ package struct MachineNetwork {
 
     static func current() -> MachineNetwork { MachineNetwork(routes: read(routesFile) ?? "") }
 
+    /// The addresses that stand for all machines of a network, this one included.
+    var broadcastAddresses: Set<String> { Set(routed.filter { $0.count > 2 }.map { $0[$0.count - 1] }) }
+
     /// Largest packet on the way out, so that steps send none that would have to be cut.
     var mtu: Int {
         let text = defaultInterface.flatMap { Self.read("/sys/class/net/\($0)/mtu") } ?? ""
@@ -49,6 +52,7 @@ package struct MachineNetwork {
         for (program, package) in [("ip", "iproute2"), ("nft", "nftables")] where NetworkTool.find(program) == nil {
             return "there is no program `\(program)`: install the package \(package)"
         }
+        guard UserNamespace.current == nil else { return UserUplink.obstacle() }
         for name in ["CAP_NET_ADMIN", "CAP_SYS_ADMIN"] where !Capabilities.ofThisProcess.contains(name) {
             return "the node lacks \(name): run it as root, and a container that it runs in as a privileged one"
         }

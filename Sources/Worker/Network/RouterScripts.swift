@@ -55,6 +55,9 @@ struct RouterScripts: Sendable {
         ]
     }
 
+    /// For `ip` in a router whose uplink is a `UserUplink`.
+    var routerAddresses: [String] { ["link set lo up"] + ([router] + nameServers).map { "addr add \($0)/32 dev lo" } }
+
     /// For `ip` in the node's network; the route fails when somebody has taken the range.
     var hostLinks: [String] {
         let lines = [

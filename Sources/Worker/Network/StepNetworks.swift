@@ -110,6 +110,7 @@ final class StepNetworks: Sendable {
         }
         do {
             let router = try connectedRouter()
+            try router.connectUplink()
             let ready = state.withLock { $0.ready.popLast() }
             fill(router)
             return .own(try ready ?? router.connectStep(), router)
@@ -147,6 +148,7 @@ final class StepNetworks: Sendable {
     /// Makes a router and a network before a step asks, so that it finds them ready.
     func warmUp() {
         guard !isActive, let router = try? connectedRouter() else { return }
+        try? router.connectUplink()
         fill(router)
     }
 

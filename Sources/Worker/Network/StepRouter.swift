@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Files
 internal import Glibc
 internal import OCI
 internal import Synchronization
@@ -7,7 +8,8 @@ internal import Tasks
 /// The way of steps out of this machine: a network namespace between theirs and the node's.
 ///
 /// It drops what steps must not reach: each other, and nodes. Nobody else's firewall has a say there, and it is gone with
-/// the node's process, however that ends. The node's network has one interface and one table of nftables more.
+/// the node's process, however that ends. The node's network has one interface and one table of nftables more;
+/// that of a rootless node has neither, and a `UserUplink` leads out.
 final class StepRouter: Sendable {
     /// Ranges to choose from, as none of the usual networks of clouds, Docker, Kubernetes and Podman is there.
     static let ranges = (0..<256).compactMap { AddressBlock("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
@@ -18,6 +20,8 @@ final class StepRouter: Sendable {
     private let ip: NetworkTool
     private let nft: NetworkTool
     private let router: NetworkNamespace
+    /// Nil at a node with root.
+    private let uplink: UserUplink?
     private let closed: Mutex<(ports: ClosedPorts, localAddresses: Set<String>)>
     private let relays = Mutex<[String: NameRelay]>([:])
     private let steps = Mutex(0)
@@ -35,14 +39,21 @@ final class StepRouter: Sendable {
         self.scripts = scripts
         let local = MachineNetwork.addresses()
         closed = Mutex((ports, local))
+        uplink = UserNamespace.current.map { _ in UserUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
+        if uplink != nil {
+            try router.run {
+                _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
+                try nft.run([RouterScripts.routerRules, UserUplink.rules] + Self.closing(ports, local))
+            }
+            return
+        }
         do {
             // `nft` takes its time to start: both at once.
             let hiding = BlockingThread.begin { Result<String, any Error> { try nft.run(scripts.hostRules) } }
             let routing = Result<Void, any Error> {
                 try router.run {
                     _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
-                    let closing = RouterScripts.closing(ports.pairs(localAddresses: local))
-                    try nft.run([RouterScripts.routerRules] + closing)
+                    try nft.run([RouterScripts.routerRules] + Self.closing(ports, local))
                 }
             }
             _ = try hiding.wait().get()
@@ -73,9 +84,15 @@ final class StepRouter: Sendable {
                 !machine.routed.contains(where: range.overlaps) && !resolvers.contains(where: range.contains)
             }
             guard let range = settings.range ?? free.first else { break }
-            let scripts = RouterScripts(id: id, range: range, mtu: machine.mtu, hasIPv6: hasIPv6)
+            let isRootless = UserNamespace.current != nil
+            let mtu = isRootless ? UserUplink.mtu : machine.mtu
+            let scripts = RouterScripts(id: id, range: range, mtu: mtu, hasIPv6: hasIPv6)
             do {
                 let router = try NetworkNamespace.make()
+                if isRootless {
+                    try router.run { _ = try ip.run(scripts.routerAddresses) }
+                    return (router, scripts)
+                }
                 try router.run { _ = try ip.run(scripts.routerLinks(host: host.path)) }
                 try ip.run(scripts.hostLinks)
                 return (router, scripts)
@@ -97,13 +114,27 @@ final class StepRouter: Sendable {
         // Held to the end, so that the newest word stays.
         try closed.withLock { closed in
             if closed.ports == ports, closed.localAddresses == local { return }
-            let lines = RouterScripts.closing(ports.pairs(localAddresses: local))
+            let lines = Self.closing(ports, local)
             try router.run { [nft] in _ = try nft.run(lines) }
             closed = (ports, local)
         }
     }
 
+    /// For `nft` in the router.
+    private static func closing(_ ports: ClosedPorts, _ localAddresses: Set<String>) -> [String] {
+        var ports = ports
+        // A rootless node has no rule in the machine's network that drops broadcasts.
+        if UserNamespace.current != nil {
+            let all = Set(ports.listeners.flatMap(\.ports))
+            ports.listeners.insert(.init(hosts: MachineNetwork.current().broadcastAddresses, ports: all))
+        }
+        return RouterScripts.closing(ports.pairs(localAddresses: localAddresses))
+    }
+
     // MARK: Steps
+
+    /// Sees to it that the way out is there: a rootless node's is a program, which may have died.
+    func connectUplink() throws { try uplink?.connect() }
 
     /// A new network namespace whose way out is this router.
     func connectStep() throws -> NetworkNamespace {
@@ -141,6 +172,7 @@ final class StepRouter: Sendable {
 
     /// Why packets of steps go nowhere, with what helps; nil when they pass, or when nobody can say.
     func blockade() -> String? {
+        guard uplink == nil else { return nil }
         let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
         guard (try? probe.passes()) == false else { return nil }
         let name = RouterScripts.interfacePrefix + "+"
@@ -154,6 +186,7 @@ final class StepRouter: Sendable {
     /// Takes what belongs to the router out of the node's network, and what nodes left there that were killed.
     func close() {
         for relay in relays.withLock({ Array($0.values) }) { relay.stop() }
+        if let uplink { return uplink.stop() }
         _ = try? ip.run(["link delete \(scripts.interface)"])
         removeOrphanedTables()
     }

@@ -4,8 +4,8 @@ internal import Glibc
 
 /// One directory of a cache mount, which is replaced whole or not at all.
 package struct CacheMountDirectory: Sendable, Hashable {
-    /// The note is an attribute of the directory: it changes in one go, goes with the directory, and steps do not see it.
-    private static let attribute = "trusted.peerbuild.mount"
+    /// The note is an attribute of the directory: it changes in one go and goes with the directory.
+    private static let attribute = UserNamespace.notePrefix + "mount"
     private static let noteBytesMax = 2_048
 
     let root: String

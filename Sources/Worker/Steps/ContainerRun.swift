@@ -11,6 +11,8 @@ struct ContainerRun {
         case exited(Int32)
         case notStarted(reason: String)
         case cancelled
+        /// It tried what a rootless node cannot do, and was killed.
+        case needsRoot(reason: String)
     }
 
     var runtime: ContainerRuntime
@@ -34,21 +36,33 @@ struct ContainerRun {
     func run(
         log: inout StepLog, gauge: MemoryGauge, cancellation: CancellationSignal, sockets: [SSHSocket],
         accepted: (String, FileDescriptor) -> Void
-    ) throws(SystemError) -> Outcome {
+    ) throws -> Outcome {
         if cancellation.isRaised { return .cancelled }
         let output = try Pipe()
         let errors = try Pipe()
-        let process = try start(output: output, errors: errors)
-        let code = pump(
-            process, [output.reading, errors.reading], log: &log, gauge: gauge, cancellation: cancellation,
+        let (process, watch) = try startWatched(output: output, errors: errors)
+        let (code, obstacle) = pump(
+            process, watch, [output.reading, errors.reading], log: &log, gauge: gauge, cancellation: cancellation,
             sockets: sockets, accepted: accepted)
         if cancellation.isRaised {
             cleanUp()
             return .cancelled
         }
+        if let obstacle {
+            cleanUp()
+            return .needsRoot(reason: obstacle)
+        }
         guard code != 0, let reason = Self.runtimeError(in: logPath) else { return .exited(code) }
         cleanUp()
         return .notStarted(reason: reason)
+    }
+
+    private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegeWatch?) {
+        guard let namespace = UserNamespace.current else { return (try start(output: output, errors: errors), nil) }
+        return try LastThread.run {
+            let watch = try PrivilegeWatch(in: namespace)
+            return (try start(output: output, errors: errors), watch)
+        }
     }
 
     private func start(output: Pipe, errors: Pipe) throws(SystemError) -> ChildProcess {
@@ -76,16 +90,21 @@ struct ContainerRun {
     private var logPath: String { "\(bundle)/runtime.log" }
 
     /// Passes output on until the runtime has ended, and then what is left of it.
+    ///
+    /// Gives the exit code, and the reason if `watch` has ended the step.
     private func pump(
-        _ process: ChildProcess, _ streams: [FileDescriptor], log: inout StepLog, gauge: MemoryGauge,
+        _ process: ChildProcess, _ watch: PrivilegeWatch?, _ streams: [FileDescriptor], log: inout StepLog, gauge: MemoryGauge,
         cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
-    ) -> Int32 {
+    ) -> (code: Int32, obstacle: String?) {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         let readable = Int16(POLLIN)
         var requests = streams.map { pollfd(fd: $0.number, events: readable, revents: 0) }
         requests.append(pollfd(fd: process.pidfd.number, events: readable, revents: 0))
         requests.append(pollfd(fd: cancellation.descriptor, events: readable, revents: 0))
         requests += sockets.map { pollfd(fd: $0.listener.number, events: readable, revents: 0) }
+        requests.append(pollfd(fd: watch?.listener.number ?? -1, events: readable, revents: 0))
+        let watchIndex = requests.count - 1
+        var obstacle: String?
         let processIndex = streams.count
         let cancelIndex = streams.count + 1
         var attempts = 0
@@ -102,9 +121,15 @@ struct ContainerRun {
                 if let connection = socket.acceptConnection() { accepted(socket.agentID, connection) }
             }
             if requests[processIndex].revents != 0 { break }
-            if requests[cancelIndex].revents != 0 { requests[cancelIndex].fd = -1 }
+            if requests[watchIndex].revents & readable != 0 {
+                obstacle = watch?.obstacle()
+            } else if requests[watchIndex].revents != 0 {
+                requests[watchIndex].fd = -1
+            }
+            if obstacle != nil { requests[watchIndex].fd = -1 }
+            if requests[cancelIndex].revents != 0 || obstacle != nil { requests[cancelIndex].fd = -1 }
             if requests[cancelIndex].fd < 0 {
-                groups.killAll()
+                groups.killAll(startedBy: process)
                 attempts += 1
                 if attempts == Self.killAttemptsMax { process.kill() }
             }
@@ -113,7 +138,7 @@ struct ContainerRun {
         for index in streams.indices where requests[index].fd >= 0 {
             while hasBytes(streams[index]), forward(streams[index], index + 1, &piece, &log) {}
         }
-        return process.wait()
+        return (process.wait(), obstacle)
     }
 
     private func hasBytes(_ stream: FileDescriptor) -> Bool {

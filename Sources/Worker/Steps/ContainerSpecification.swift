@@ -1,3 +1,4 @@
+internal import Files
 internal import LLB
 
 /// What a container is: the source of the runtime's `config.json` (OCI runtime spec 1.0.2).
@@ -119,11 +120,11 @@ struct ContainerSpecification {
         case .own(let network, _):
             spaces.append(.object([("type", .text("network")), ("path", .text(network.path))]))
         }
-        var members: [(String, JSONText)] = [
-            ("namespaces", .array(spaces)),
-            ("cgroupsPath", .text(controlGroup)),
-            ("resources", .object(resourceMembers)),
-        ]
+        var members: [(String, JSONText)] = [("namespaces", .array(spaces))]
+        // A rootless node sets limits itself, and the kernel keeps its steps from devices.
+        if UserNamespace.current == nil {
+            members += [("cgroupsPath", .text(controlGroup)), ("resources", .object(resourceMembers))]
+        }
         let own = Set(devices.map(\.device.path))
         let nodes = (isInsecure ? MachineDevice.all().filter { !own.contains($0.path) } : []) + devices.map(\.device)
         if !nodes.isEmpty { members.append(("devices", .array(nodes.map(Self.json)))) }

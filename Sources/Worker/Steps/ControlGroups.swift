@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import Processes
 
 /// The control groups of one path, in every hierarchy that the node has: v2, or v1 with its several ones.
 struct ControlGroups {
@@ -46,6 +47,11 @@ struct ControlGroups {
         }
         for pid in pids { Glibc.kill(pid, SIGKILL) }
         return pids.count
+    }
+
+    /// Kills a container; a rootless node may have no groups, but all in it end with the runtime's child.
+    func killAll(startedBy runtime: ChildProcess) {
+        if killAll() == 0, UserNamespace.current != nil { runtime.killChildren() }
     }
 
     /// Removes the groups with those below; true when none is left.

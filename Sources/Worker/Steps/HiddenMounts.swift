@@ -9,9 +9,15 @@ enum HiddenMounts {
     private static let table = "/proc/self/mountinfo"
     private static let bytesMax = 16 << 20
 
+    /// A rootless node may not detach that hierarchy, so it covers it in its own mount namespace.
+    static func coverWithoutRoot() {
+        guard UserNamespace.current != nil, ControlGroups.isHybridWithControllers else { return }
+        mount("tmpfs", "\(ControlGroups.root)/unified", "tmpfs", UInt(MS_RDONLY), nil)
+    }
+
     /// Nil where nothing has to be hidden, which is every node with one kind of hierarchy.
     static func paths(keeping kept: [String]) throws -> [String]? {
-        guard ControlGroups.isHybridWithControllers else { return nil }
+        guard ControlGroups.isHybridWithControllers, UserNamespace.current == nil else { return nil }
         let file = try FileDescriptor.open(table, O_RDONLY)
         guard let content = try file.readAll(bytesMax: bytesMax, name: table) else {
             throw OperationError.tooLarge(table, bytesMax: bytesMax)

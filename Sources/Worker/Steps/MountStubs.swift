@@ -44,6 +44,11 @@ struct MountStubs {
             guard mkdirat(directory.number, text, 0o755) == 0 else {
                 throw SystemError("mkdir", location.text, code: errno)
             }
+            // The node's umask must not show in a result; an inherited set-gid bit stays.
+            var status = stat()
+            if fstatat(directory.number, text, &status, AT_SYMLINK_NOFOLLOW) == 0, status.st_mode & 0o755 != 0o755 {
+                fchmodat(directory.number, text, status.st_mode & 0o7777 | 0o755, 0)
+            }
         } else {
             let number = openat(directory.number, text, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0o644)
             guard number >= 0 else { throw SystemError("create", location.text, code: errno) }

@@ -40,6 +40,8 @@ struct RunDirectory {
     static func write(_ content: [UInt8], to path: String, mode: mode_t = 0o600) throws(SystemError) {
         let number = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, mode)
         guard number >= 0 else { throw SystemError("create", path, code: errno) }
+        // Whatever the umask: all users of a step read its /etc/hosts.
+        fchmod(number, mode)
         try FileDescriptor(number).writeAll(content, name: path)
     }
 

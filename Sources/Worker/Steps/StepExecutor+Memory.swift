@@ -1,3 +1,4 @@
+internal import Files
 internal import LLB
 
 /// The control groups in which steps are measured.
@@ -9,7 +10,8 @@ extension StepExecutor {
 
     /// Whether this node makes the groups that the step runs in, and the runtime none.
     func canPlace(_ request: Request, _ runtime: ContainerRuntime) -> Bool {
-        runtime.canLeaveGroups && request.resources == nil && request.devices.nodes.isEmpty
+        UserNamespace.current != nil
+            || (runtime.canLeaveGroups && request.resources == nil && request.devices.nodes.isEmpty)
     }
 
     /// Makes a group around the one that the runtime will make and remove, so that its counts outlast the step.

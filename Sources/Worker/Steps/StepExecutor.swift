@@ -27,6 +27,7 @@ package final class StepExecutor: Sendable {
     package init(configuration: StepExecutorConfiguration, snapshots: SnapshotStore) throws {
         self.configuration = configuration
         self.snapshots = snapshots
+        HiddenMounts.coverWithoutRoot()
         caches = try CacheMounts(root: "\(configuration.root)/cache-mounts")
         runDirectory = try RunDirectory(path: "\(configuration.root)/run")
         networks = try StepNetworks(
@@ -61,6 +62,8 @@ package final class StepExecutor: Sendable {
 
     /// Whether control groups for steps can be made now.
     var canMakeGroups: Bool {
+        // A rootless node does without.
+        guard UserNamespace.current == nil else { return true }
         let groups = ControlGroups(path: configuration.controlGroupParent + "/trial-" + nextID())
         guard StepPlace.make(groups, devices: DeviceRule.ofSteps) != nil else { return false }
         groups.remove()
@@ -239,6 +242,7 @@ package final class StepExecutor: Sendable {
         tidying.begin()
         switch outcome {
         case .cancelled: throw CancellationError()
+        case .needsRoot(let reason): throw OperationError.needsRoot(reason)
         case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
         case .exited(let code):
             let isValid = meta.validExitCodes.isEmpty ? code == 0 : meta.validExitCodes.contains(code)
@@ -256,6 +260,7 @@ package final class StepExecutor: Sendable {
         _ specification: ContainerSpecification, bundle: String, id: String, runtime: ContainerRuntime,
         groups: ControlGroups, place: StepPlace?
     ) throws -> ContainerRun {
+        try admitWithoutRoot(specification, runtime, groups)
         try NetworkFiles.writeResolver(into: bundle, specification.network)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         return ContainerRun(
@@ -274,6 +279,7 @@ package final class StepExecutor: Sendable {
     /// The groups of a step without limits and devices; the runtime makes all others.
     func makePlace(_ request: Request, _ runtime: ContainerRuntime, _ groups: ControlGroups) -> StepPlace? {
         guard canPlace(request, runtime) else { return nil }
+        guard UserNamespace.current == nil else { return DelegatedGroup.place(groups) }
         return StepPlace.make(groups, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
     }
 

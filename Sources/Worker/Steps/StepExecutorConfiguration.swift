@@ -24,7 +24,7 @@ package struct StepExecutorConfiguration: Sendable {
         self.root = root
         self.runtimePath = runtimePath
         let name = Digest.of(Array(root.utf8)).hex.prefix(12)
-        self.controlGroupParent = controlGroupParent ?? "/peerbuild-\(name)"
+        self.controlGroupParent = controlGroupParent ?? DelegatedGroup.steps ?? "/peerbuild-\(name)"
         self.forbidsNewPrivileges = forbidsNewPrivileges
         self.network = network
         self.devices = devices

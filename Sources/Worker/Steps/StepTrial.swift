@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import Files
 internal import Glibc
 internal import LLB
 package import OCI
@@ -61,6 +62,8 @@ package final class StepTrial: Sendable {
         op.mounts = [root]
         op.meta.args = ["/" + Self.program]
         op.meta.cwd = "/"
+        // A rootless node without an uplink refuses only the steps that want one.
+        if UserNamespace.current != nil { op.network = .none }
         do {
             _ = try await steps.execute(
                 op, platform: nil, resources: nil, inputs: [LayerChain([layer])], context: OperationContext())

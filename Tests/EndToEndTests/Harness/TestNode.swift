@@ -28,10 +28,11 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     }
 
     /// Describes a node that is not started yet; `namespace` is the network it runs in, nil meaning the test's own, and
-    /// `resolver` a file that it sees as its resolv.conf.
+    /// `resolver` a file that it sees as its resolv.conf; `launcher` starts the program, as an `OrdinaryUser`.
     init(
         _ name: String, in workspace: Workspace, bind: String = "127.0.0.1:0", join: [String] = [], keyFile: String?,
-        namespace: String? = nil, slots: Int = 2, root: String? = nil, resolver: String? = nil, more: [String] = []
+        namespace: String? = nil, slots: Int = 2, root: String? = nil, resolver: String? = nil,
+        launcher: [String] = [], more: [String] = []
     ) throws {
         self.name = name
         self.workspace = workspace
@@ -44,6 +45,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
             let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\""
             arguments += ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, resolver]
         }
+        arguments += launcher
         arguments += [try Self.binary(), "node", "--name", name, "--root", self.root, "--addr", address]
         // Tests of other things have no use for a stop that hands results over; `more` may say otherwise.
         arguments += ["--drain-timeout", "0s"]

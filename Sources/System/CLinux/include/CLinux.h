@@ -1,5 +1,6 @@
 #pragma once
 #include "filesystem.h"
+#include "namespaces.h"
 #include "overlay.h"
 #include "processes.h"
 #include "readiness.h"

@@ -13,6 +13,8 @@ struct linux_overlay {
     const char *target;
     /// An empty directory for short link names, for kernels that lack `lowerdir+` (before 6.5).
     const char *links;
+    /// Not 0: overlayfs keeps its marks in `user.overlay.*`, as it has to in a user namespace.
+    int has_user_marks;
 };
 
 /// Mounts an overlay. Returns 0, or an errno value; `*stage` then names the call that failed.

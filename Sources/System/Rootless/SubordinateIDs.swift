@@ -1,0 +1,42 @@
+package import Files
+
+/// The further ids that `/etc/subuid` or `/etc/subgid` gives to users (subuid(5)).
+package struct SubordinateIDs {
+    /// Linux takes 340 extents, but only a page of text.
+    private static let extentsMax = 100
+    /// The size and the lowest start of the ranges that `useradd` gives.
+    private static let usual = (count: 65_536, first: 100_000)
+
+    private let entries: [(owner: Substring, ids: Range<Int>)]
+
+    /// Reads the lines `OWNER:FIRST:COUNT` and leaves all others out.
+    package init(_ text: String) {
+        entries = text.split(separator: "\n").compactMap { line in
+            let fields = line.split(separator: ":")
+            guard fields.count == 3, let first = UInt32(fields[1]), let count = UInt32(fields[2]), count > 0,
+                Int(first) + Int(count) <= IDMap.idsMax
+            else { return nil }
+            return (fields[0], Int(first)..<Int(first) + Int(count))
+        }
+    }
+
+    /// Makes `own` the root, and gives the ids from 1 on to the ranges of a user, whom the file knows by one of `names`.
+    ///
+    /// The order is the file's, so that a new line changes no owner. A range that overlaps an earlier one is left out.
+    package func map(own: Int, names: [String]) -> IDMap {
+        var extents = [IDMap.Extent(inside: 0, outside: own, count: 1)]
+        var next = 1
+        for (owner, ids) in entries where names.contains(String(owner)) && extents.count < Self.extentsMax {
+            guard !extents.contains(where: { ids.overlaps($0.outside..<$0.outside + $0.count) }) else { continue }
+            extents.append(IDMap.Extent(inside: next, outside: ids.lowerBound, count: ids.count))
+            next += ids.count
+        }
+        return IDMap(extents)
+    }
+
+    /// A range that nobody has, as `usermod` takes it: `FIRST-LAST`.
+    package var freeRange: String {
+        let first = max(Self.usual.first, entries.map(\.ids.upperBound).max() ?? 0)
+        return "\(first)-\(first + Self.usual.count - 1)"
+    }
+}

@@ -1,0 +1,156 @@
+internal import Foundation
+internal import Glibc
+internal import Testing
+
+/// Nodes of an ordinary user, alone and beside a node with root.
+extension EndToEnd {
+    @Suite struct Rootless {
+        /// All that a layer can say, then changes to all of it.
+        private static let dockerfile = """
+            FROM base AS first
+            COPY tools /
+            RUN mkdir -p /d/gone/in /d/replaced /d/renamed /d/marked && cd /d && touch gone/in/f replaced/old marked/f \
+                && echo x >renamed/f && cp /bin/busybox able && echo y >suid && chown 1000:65534 suid && chmod 6755 suid \
+                && ln suid link && ln -s suid soft && chown -h 7:8 soft && mkfifo pipe && setcap cap_net_raw+ep able \
+                && setfattr -n user.note -v 1 suid && setfattr -n user.overlay.opaque -v y marked
+            COPY --chown=42:43 --chmod=640 Dockerfile /d/marked/copied
+            FROM first
+            RUN cd /d && rm -r gone replaced && mkdir replaced && touch replaced/new able && mv renamed moved \
+                && ls marked >seen && getfattr -dm- able suid marked replaced >>seen && stat -c '%n %u %g %a' * >>seen
+            COPY --from=first /d /copy
+            USER 1000:1000
+            RUN --mount=type=cache,target=/var/new/cache,uid=1000 --mount=type=secret,id=s,uid=1000 \
+                --mount=type=ssh,uid=1000 --mount=from=first,source=/d,target=/mnt \
+                touch /var/new/cache/f && test -S $SSH_AUTH_SOCK && (chown 99999 /var/new/cache/f || true) \
+                && { id; cat /run/secrets/s /etc/hosts; getfattr -dm- /mnt/*; } >/tmp/seen
+            """
+
+        @Test func `rootless nodes make the same image as others, and each goes on from the other's layers`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let base = try await BaseImage.make(in: workspace)
+                let context = try workspace.context(Self.dockerfile)
+                let prepare = """
+                    cd "$0"; ssh-keygen -qt ed25519 -N '' -f ../agent; mkdir tools
+                    set -- /usr/sbin/setcap /usr/bin/setfattr /usr/bin/getfattr
+                    cp --parents -L $(ldd "$@" | grep -o '/[^ ]*lib[^ ]*' | sort -u) tools; mkdir tools/bin; cp "$@" tools/bin
+                    """
+                try await workspace.check(["sh", "-ec", prepare, context])
+                let key = try await TestCluster.writeKey(in: workspace)
+                try await workspace.check(["chown", "-R", "4711", workspace.path])
+                let user = try await OrdinaryUser(in: workspace)
+                let flags = [
+                    "-q", "--secret", "id=s,src=\(context)/Dockerfile", "--ssh", "default=\(workspace.path)/agent",
+                    "--build-arg", "SOURCE_DATE_EPOCH=1", "-o", "type=oci,rewrite-timestamp=true,dest=\(workspace.path)/o",
+                ]
+                let alone = try await workspace.check(
+                    user.launcher + [try TestNode.binary(), "build", "--build-context", base.argument, context] + flags)
+                #expect(alone.hasPrefix("sha256:"))
+
+                let root = try TestNode("root", in: workspace, keyFile: key)
+                try await root.start()
+                let plain = try TestNode(
+                    "plain", in: workspace, join: [try await root.peerAddress()], keyFile: key, launcher: user.launcher)
+                try await plain.start()
+                for (one, other) in [(root, plain), (plain, root)] {
+                    try await one.waitForMember(other.name, "alive")
+                    try await other.waitForMember(one.name, "alive")
+                    try await workspace.check([try TestNode.binary(), "prune", "--all", "--addr", one.address])
+                    try await Self.only(one, not: other) {
+                        try await one.mustBuild(context, base: base, ["--target", "first", "--build-arg", "SOURCE_DATE_EPOCH=1"])
+                    }
+                    try await Self.only(other, not: one) {
+                        let before = try await other.status().counters
+                        let image = try await other.mustBuild(context, base: base, flags).output
+                        let after = try await other.status().counters
+                        #expect(image == alone && after.layerBytesPulled > before.layerBytesPulled, "at \(other.name)")
+                    }
+                }
+
+                // Steps that would go on without their file run at the other node, which also sends the result.
+                let needy = try workspace.context(
+                    "FROM base\nRUN touch /f; chown 70000 /f; true\nRUN mknod /null c 1 3; stat -c '=%u %F' /f /null")
+                try await Self.only(plain, not: root) {
+                    let refusal = try await plain.build(needy, base: base).errors
+                    #expect(refusal.contains("only the user and group ids 0 to 65536"), "\(refusal)")
+                }
+                let said = try await plain.mustBuild(needy, base: base, ["-o", "type=oci,dest=\(workspace.path)/o"]).errors
+                #expect(said.contains("=70000 regular") && said.contains("=0 character"), "\(said)")
+                #expect(try await plain.stop() == 0)
+            }
+        }
+
+        private static func only(_ node: TestNode, not other: TestNode, _ body: () async throws -> Void) async throws {
+            try await node.drain([other])
+            try await body()
+            _ = try await other.command(["uncordon", other.name])
+            try await eventually("\(other.name) takes steps again") {
+                try await node.status().members.allSatisfy { !$0.conditions.contains("draining") }
+            }
+        }
+
+        @Test(arguments: [":", "mount --bind /dev/null /usr/bin/slirp4netns"])
+        func `steps reach machines and names by slirp4netns or pasta, not nodes, and end with their node`(setUp: String)
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let network = try await NamespaceNetwork.make(["a"], in: workspace)
+                let (space, own) = (network.namespace(of: "a"), try network.address(of: "a"))
+                try await workspace.check(["ip", "-n", space, "route", "add", "default", "via", "10.213.0.99"])
+                let enter = ["nsenter", "--net=/run/netns/\(space)"]
+                _ = try workspace.start(enter + ["busybox", "httpd", "-f", "-p", "[::]:80", "-h", "/etc"])
+                _ = try workspace.start(
+                    enter + ["dnsmasq", "-d", "--conf-file=/dev/null", "-Rhz", "-a127.0.0.1", "--host-record=web.test,\(own)"])
+                let base = try await BaseImage.make(in: workspace)
+                let node = try TestNode(
+                    "a", in: workspace, bind: "127.0.0.1:7946", keyFile: nil, namespace: space,
+                    resolver: try workspace.write("nameserver 127.0.0.1\n", to: "resolver"),
+                    launcher: try await OrdinaryUser(in: workspace, setUp: setUp).launcher,
+                    more: ["--addr", "tcp://0.0.0.0:1234", "--insecure"])
+                try await node.start()
+                let context = try workspace.context(
+                    """
+                    FROM base
+                    RUN until wget -qO/dev/null web.test/passwd; do sleep 0.1; done; \
+                        for to in "\(own) 80" "\(own) 1234" "169.254.254.2 80" "fd00::2 80" "127.0.0.1 80"; do \
+                        nc -w 5 $to </dev/null && echo "open=$to"; done; echo done=$((1+1)); exec sleep 4711
+                    """)
+                let build = try node.startBuild(context, base: base)
+                try await eventually("the step", state: { build.errors + node.log }) { build.errors.contains("done=2") }
+                let open = build.errors.split(separator: "\n").filter { $0.contains(" open=") }
+                #expect(open.count == 1 && open[0].hasSuffix("\(own) 80"), "\(build.errors)")
+                let namespace = try FileManager.default.destinationOfSymbolicLink(
+                    atPath: "/proc/\(node.process?.pid ?? 0)/ns/user")
+                try await node.crash()
+                try await eventually("the end of all processes of the node") {
+                    try FileManager.default.contentsOfDirectory(atPath: "/proc").allSatisfy {
+                        (try? FileManager.default.destinationOfSymbolicLink(atPath: "/proc/\($0)/ns/user")) != namespace
+                            || (try? workspace.text(of: "/proc/\($0)/stat"))?.contains(") Z ") != false
+                    }
+                }
+            }
+        }
+
+        @Test func `a user learns what the machine lacks, and what to do`() async throws {
+            try await withWorkspace { workspace in
+                let base = try await BaseImage.make(in: workspace)
+                let context = try workspace.context("FROM base\nRUN true")
+                let usual = "builder:200000:65536"
+                let cases = [
+                    ("other:100000:65536", ":", "sudo usermod --add-subuids 165536-231071"),
+                    (usual, "mount --bind /dev/null /usr/bin/newuidmap", "sudo apt install uidmap"),
+                    (usual, "chmod 600 /dev/net/tun", "sudo chmod 666 /dev/net/tun"),
+                    // The build before has left its layers.
+                    ("builder:300000:65536", ":", "restore the ranges in /etc/subuid"),
+                ]
+                for (ranges, setUp, remedy) in cases {
+                    let user = try await OrdinaryUser(in: workspace, ranges: ranges, setUp: setUp)
+                    let result = try await workspace.run(
+                        user.launcher + [try TestNode.binary(), "build", "--build-context", base.argument, context])
+                    #expect(result.status == 1 && result.errors.contains(remedy), "\(result.errors)")
+                }
+            }
+        }
+    }
+}
