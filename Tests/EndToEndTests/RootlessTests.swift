@@ -42,7 +42,8 @@ extension EndToEnd {
                 let user = try await OrdinaryUser(in: workspace)
                 let flags = [
                     "-q", "--secret", "id=s,src=\(context)/Dockerfile", "--ssh", "default=\(workspace.path)/agent",
-                    "--build-arg", "SOURCE_DATE_EPOCH=1", "-o", "type=oci,rewrite-timestamp=true,dest=\(workspace.path)/o",
+                    "--build-arg", "SOURCE_DATE_EPOCH=1", "-o",
+                    "type=oci,rewrite-timestamp=true,dest=\(workspace.path)/o",
                 ]
                 let alone = try await workspace.check(
                     user.launcher + [try TestNode.binary(), "build", "--build-context", base.argument, context] + flags)
@@ -58,7 +59,8 @@ extension EndToEnd {
                     try await other.waitForMember(one.name, "alive")
                     try await workspace.check([try TestNode.binary(), "prune", "--all", "--addr", one.address])
                     try await Self.only(one, not: other) {
-                        try await one.mustBuild(context, base: base, ["--target", "first", "--build-arg", "SOURCE_DATE_EPOCH=1"])
+                        try await one.mustBuild(
+                            context, base: base, ["--target", "first", "--build-arg", "SOURCE_DATE_EPOCH=1"])
                     }
                     try await Self.only(other, not: one) {
                         let before = try await other.status().counters
@@ -75,7 +77,8 @@ extension EndToEnd {
                     let refusal = try await plain.build(needy, base: base).errors
                     #expect(refusal.contains("only the user and group ids 0 to 65536"), "\(refusal)")
                 }
-                let said = try await plain.mustBuild(needy, base: base, ["-o", "type=oci,dest=\(workspace.path)/o"]).errors
+                let said = try await plain.mustBuild(needy, base: base, ["-o", "type=oci,dest=\(workspace.path)/o"])
+                    .errors
                 #expect(said.contains("=70000 regular") && said.contains("=0 character"), "\(said)")
                 #expect(try await plain.stop() == 0)
             }
@@ -91,7 +94,9 @@ extension EndToEnd {
         }
 
         @Test(arguments: [":", "mount --bind /dev/null /usr/bin/slirp4netns"])
-        func `steps reach machines and names by slirp4netns or pasta, not nodes, and end with their node`(setUp: String)
+        func `steps reach machines and names by slirp4netns or pasta, not nodes, and end with their node`(
+            setUp: String
+        )
             async throws
         {
             try await withWorkspace { workspace in
@@ -101,7 +106,10 @@ extension EndToEnd {
                 let enter = ["nsenter", "--net=/run/netns/\(space)"]
                 _ = try workspace.start(enter + ["busybox", "httpd", "-f", "-p", "[::]:80", "-h", "/etc"])
                 _ = try workspace.start(
-                    enter + ["dnsmasq", "-d", "--conf-file=/dev/null", "-Rhz", "-a127.0.0.1", "--host-record=web.test,\(own)"])
+                    enter + [
+                        "dnsmasq", "-d", "--conf-file=/dev/null", "-Rhz", "-a127.0.0.1",
+                        "--host-record=web.test,\(own)",
+                    ])
                 let base = try await BaseImage.make(in: workspace)
                 let node = try TestNode(
                     "a", in: workspace, bind: "127.0.0.1:7946", keyFile: nil, namespace: space,

@@ -5,7 +5,8 @@ internal import Testing
 @Suite struct IDMapTests {
     @Test func `a user gets the ranges of name and number in the file's order, without bad and overlapping lines`() {
         let ids = SubordinateIDs(
-            "ann:300000:10\nbob:100000:65536\n1000:200000:5\nann:300005:10\nann:999:2\nann:x:1\nann:4294967290:9\nann:7:0")
+            "ann:300000:10\nbob:100000:65536\n1000:200000:5\nann:300005:10\nann:999:2\nann:x:1\nann:4294967290:9\nann:7:0"
+        )
         let map = ids.map(own: 1000, names: ["ann", "1000"])
         #expect(map.description == "0 1000 1, 1 300000 10, 11 200000 5")
         #expect(map.count == 16 && IDMap(map.description) == map && ids.freeRange == "300015-365550")
@@ -21,7 +22,9 @@ internal import Testing
     }
 
     @Test func `a user's socket lies in the runtime directory, or else with the state`() {
-        let environments = [["HOME": "/h", "XDG_RUNTIME_DIR": "/r"], ["HOME": "/h", "XDG_DATA_HOME": "relative"], [:]]
+        let environments = [
+            ["HOME": "/h", "XDG_RUNTIME_DIR": "/r"], ["HOME": "/h", "XDG_DATA_HOME": "relative"], [:],
+        ]
         let sockets = environments.map { UserDirectories(environment: $0)?.socket }
         #expect(sockets == ["/r/peerbuild/peerbuild.sock", "/h/.local/share/peerbuild/peerbuild.sock", nil])
     }

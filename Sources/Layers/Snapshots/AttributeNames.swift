@@ -27,7 +27,9 @@ struct AttributeNames {
     }
 
     func name(stored: [UInt8]) -> [UInt8] {
-        guard isRootless, let pair = Self.prefixes.first(where: { stored.starts(with: $0.stored) }) else { return stored }
+        guard isRootless, let pair = Self.prefixes.first(where: { stored.starts(with: $0.stored) }) else {
+            return stored
+        }
         return pair.name + stored.dropFirst(pair.stored.count)
     }
 }

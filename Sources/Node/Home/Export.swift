@@ -89,7 +89,8 @@ struct Export: Sendable {
             let fetched: [Build.Tree]
             do { fetched = try await build.fetch(trees, in: held) } catch {
                 guard Blame(of: error) == .node(.privileges),
-                    let response = try await sendFromHolder(exporter, index, trees, exported, progress, despiteRoom: true)
+                    let response = try await sendFromHolder(
+                        exporter, index, trees, exported, progress, despiteRoom: true)
                 else { throw error }
                 return response
             }

@@ -37,7 +37,9 @@ package struct IDMap: Hashable, Sendable, CustomStringConvertible {
     package func continues(_ earlier: IDMap) -> Bool {
         earlier.extents.allSatisfy { old in
             let same = extents.filter { $0.outside - $0.inside == old.outside - old.inside }
-            let shared = same.map { max(0, min($0.inside + $0.count, old.inside + old.count) - max($0.inside, old.inside)) }
+            let shared = same.map {
+                max(0, min($0.inside + $0.count, old.inside + old.count) - max($0.inside, old.inside))
+            }
             return shared.reduce(0, +) == old.count
         }
     }

@@ -70,7 +70,9 @@ package enum NamespaceEntry {
                     + "outside of that namespace, or give the namespace more (unshare --map-auto)")
         }
         for (file, map) in [("uid_map", outer.users), ("gid_map", outer.groups)] {
-            let (path, text) = ("/proc/\(holder)/\(file)", map.extents.map { "\($0.inside) \($0.inside) \($0.count)\n" })
+            let (path, text) = (
+                "/proc/\(holder)/\(file)", map.extents.map { "\($0.inside) \($0.inside) \($0.count)\n" }
+            )
             do { try FileDescriptor.open(path, O_WRONLY).writeAll(Array(text.joined().utf8), name: path) } catch {
                 throw RootlessError("\(error); give its container the capabilities SETUID, SETGID and SETFCAP")
             }

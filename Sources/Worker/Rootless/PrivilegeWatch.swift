@@ -63,7 +63,9 @@ struct PrivilegeWatch: Sendable {
         let reported = architecture == "x32" ? seccomp_arch_resolve_name("x86_64") : token
         return watched.compactMap { name, arguments in
             // Where both exist, the call without the suffix has ids of 16 bits.
-            let numbers = [name + "32", name].map { seccomp_syscall_resolve_name_arch(token, $0) }
+            let numbers = [
+                seccomp_syscall_resolve_name_arch(token, name + "32"), seccomp_syscall_resolve_name_arch(token, name),
+            ]
             return numbers.first { $0 >= 0 }.map {
                 Call(name: name, architecture: reported, number: $0, arguments: arguments)
             }
@@ -88,12 +90,16 @@ struct PrivilegeWatch: Sendable {
                 // Everybody may make the character device 0:0, overlayfs' whiteout.
                 body = [
                     argument(call.arguments[0]), instruction(mask, S_IFMT), instruction(equal, S_IFBLK, yes: 3),
-                    instruction(equal, S_IFCHR, no: 3), argument(call.arguments[1]), instruction(equal, 0, yes: 1), stop,
+                    instruction(equal, S_IFCHR, no: 3), argument(call.arguments[1]), instruction(equal, 0, yes: 1),
+                    stop,
                 ]
             } else {
                 // The greatest id leaves the old one as it is.
                 for position in call.arguments {
-                    body += [argument(position), instruction(equal, .max, yes: 2), instruction(atLeast, idCount, no: 1), stop]
+                    body += [
+                        argument(position), instruction(equal, .max, yes: 2), instruction(atLeast, idCount, no: 1),
+                        stop,
+                    ]
                 }
             }
             body.append(allow)

@@ -28,7 +28,9 @@ extension StepExecutor {
     ) throws(OperationError) {
         guard let namespace = UserNamespace.current else { return }
         guard runtime.canLeaveGroups else { throw .needsRoot("a rootless node needs crun: install the package crun") }
-        guard !specification.isInsecure else { throw .needsRoot("a rootless node cannot run a step with security.insecure") }
+        guard !specification.isInsecure else {
+            throw .needsRoot("a rootless node cannot run a step with security.insecure")
+        }
         guard specification.devices.isEmpty else { throw .needsRoot("a rootless node cannot give devices to a step") }
         if case .none(let reason?) = specification.network {
             throw .needsRoot("the step would have no network: \(reason); or build with `--network none`")
@@ -38,11 +40,14 @@ extension StepExecutor {
             throw .needsRoot("the step runs with the id \(id), and \(namespace.idLimit)")
         }
         guard groups.path.hasPrefix(configuration.controlGroupParent + "/") else {
-            throw .needsRoot("a rootless node cannot run a step below another control group: build without --cgroup-parent")
+            throw .needsRoot(
+                "a rootless node cannot run a step below another control group: build without --cgroup-parent")
         }
         for limit in specification.ulimits { try Self.check(limit) }
-        for (file, value) in specification.resources.map(DelegatedGroup.settings) ?? [] {
-            guard DelegatedGroup.contains(groups), StepPlace.write([value], to: "\(ControlGroups.root)\(groups.path)/\(file)")
+        guard let resources = specification.resources else { return }
+        for (file, value) in DelegatedGroup.settings(for: resources) {
+            guard DelegatedGroup.contains(groups),
+                StepPlace.write([value], to: "\(ControlGroups.root)\(groups.path)/\(file)")
             else {
                 throw .needsRoot(
                     "a rootless node cannot set the step's \(file) to \(value): build without that limit, or "

@@ -47,7 +47,9 @@ final class UserUplink: Sendable {
 
     /// Why this machine has no uplink, with the remedy; nil when nothing speaks against one.
     static func obstacle() -> String? {
-        guard program != nil else { return "there is no program `slirp4netns` or `pasta`: install the package slirp4netns" }
+        guard program != nil else {
+            return "there is no program `slirp4netns` or `pasta`: install the package slirp4netns"
+        }
         do { _ = try FileDescriptor.open(device, O_RDWR) } catch {
             return "\(error): run `sudo modprobe tun; sudo chmod 666 \(device)`, or give the container that device"
         }
@@ -83,7 +85,9 @@ final class UserUplink: Sendable {
         do {
             let (lines, ip) = (links, ip)
             let isUp = try router.run {
-                for _ in 0..<Self.startRoundsMax where if_nametoindex("uplink") == 0 && !process.hasEnded { poll(nil, 0, 10) }
+                for _ in 0..<Self.startRoundsMax where if_nametoindex("uplink") == 0 && !process.hasEnded {
+                    poll(nil, 0, 10)
+                }
                 guard if_nametoindex("uplink") != 0, !process.hasEnded else { return false }
                 try ip.run(lines)
                 return true
@@ -117,6 +121,8 @@ final class UserUplink: Sendable {
             "route add default via \(Self.gateway) dev uplink",
         ]
         guard hasIPv6 else { return lines }
-        return lines + ["addr add \(Self.address6)/128 dev uplink nodad", "route replace default via \(Self.gateway6) dev uplink"]
+        return lines + [
+            "addr add \(Self.address6)/128 dev uplink nodad", "route replace default via \(Self.gateway6) dev uplink",
+        ]
     }
 }

@@ -93,7 +93,8 @@ struct ContainerRun {
     ///
     /// Gives the exit code, and the reason if `watch` has ended the step.
     private func pump(
-        _ process: ChildProcess, _ watch: PrivilegeWatch?, _ streams: [FileDescriptor], log: inout StepLog, gauge: MemoryGauge,
+        _ process: ChildProcess, _ watch: PrivilegeWatch?, _ streams: [FileDescriptor], log: inout StepLog,
+        gauge: MemoryGauge,
         cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
     ) -> (code: Int32, obstacle: String?) {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
