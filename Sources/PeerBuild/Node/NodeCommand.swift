@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import BuildKitAPI
 internal import Foundation
 internal import Glibc
+internal import Rootless
 
 /// `peerbuild node`.
 struct NodeCommand: AsyncParsableCommand {
@@ -60,6 +61,7 @@ struct NodeCommand: AsyncParsableCommand {
 
     /// Runs the node; as `buildkitd` it has that program's flags and paths too.
     func run(as buildkitd: BuildkitdArguments?) async throws {
+        try NamespaceEntry.enter()
         let environment = ProcessInfo.processInfo.environment
         let inherited: InheritedSockets
         do { inherited = try InheritedSockets(environment: environment) } catch { throw NodeServiceError(error) }
