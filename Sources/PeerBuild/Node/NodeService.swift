@@ -10,8 +10,9 @@ extension NodeCommand {
     private static let stopGrace = Duration.seconds(3)
 
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
-    static func serve(_ configuration: NodeConfiguration) async throws {
+    static func serve(_ configuration: NodeConfiguration, inherited: InheritedSockets) async throws {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
+        for remark in configuration.remarks { logger.warning("\(remark)") }
         var parameters = try configuration.parameters()
         do {
             try APIAddress.checkExposure(
@@ -19,7 +20,8 @@ extension NodeCommand {
             let port = try HTTPPort(configuration)
             port?.enter(in: &parameters)
             let service = try await RunningNode.start(
-                parameters, addresses: configuration.apiAddresses, tls: configuration.apiTLS, logger: logger)
+                parameters, addresses: configuration.apiAddresses, inherited: inherited, tls: configuration.apiTLS,
+                logger: logger)
             let web: HTTPServer?
             do { web = try port?.serve(service.node, logger: logger) } catch {
                 await service.stop(grace: .zero)
@@ -29,7 +31,8 @@ extension NodeCommand {
                 logger.warning(
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
             }
-            await service.untilToldToStop(logger: logger)
+            ServiceNotice.ready.send(logger: logger)
+            await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
             await service.stop(grace: stopGrace)
             await web?.stop()
         } catch {
@@ -55,7 +58,8 @@ final class RunningNode: Sendable {
     }
 
     static func start(
-        _ parameters: NodeParameters, addresses: [APIAddress], tls: APITLS?, logger: Logger
+        _ parameters: NodeParameters, addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
+        tls: APITLS?, logger: Logger
     ) async throws -> RunningNode {
         var parameters = parameters
         parameters.treeSender = ClientTreeSender()
@@ -64,8 +68,8 @@ final class RunningNode: Sendable {
         let node = try await Node(parameters, logger: logger)
         do {
             let server = try APIServer(
-                addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
-                running: node.history, door: node.door,
+                addresses: addresses, inherited: inherited, tls: tls, backend: node.builds, cache: node,
+                history: node.history, cluster: node, running: node.history, door: node.door,
                 telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans), logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
@@ -86,8 +90,8 @@ final class RunningNode: Sendable {
 
     /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
     ///
-    /// Ends neither the node nor its client API.
-    func untilToldToStop(logger: Logger) async {
+    /// Ends neither the node nor its client API. The service manager gets the `notice` when the drain begins.
+    func untilToldToStop(logger: Logger, notice: ServiceNotice) async {
         let (words, told) = AsyncStream.makeStream(of: Void.self)
         let (firsts, first) = AsyncStream.makeStream(of: Void.self)
         // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
@@ -96,6 +100,7 @@ final class RunningNode: Sendable {
         }
         let drain = Task { [node] in
             for await _ in firsts {
+                notice.send(logger: logger)
                 await node.drainBeforeStop()
                 told.yield()
             }

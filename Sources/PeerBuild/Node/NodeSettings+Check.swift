@@ -60,6 +60,7 @@ extension NodeSettings {
             readTLS(&result)
             readHTTP(&result)
             result.registries = settings.registries
+            result.remarks = settings.remarks
             result.devices = settings.devices ?? result.devices
             return result
         }
