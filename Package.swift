@@ -81,6 +81,7 @@ let package = Package(
         target("PathPatterns", in: "Sources/Values", [], settings: core),
         target("Ports", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
         target("DiskAccount", ["ClusterModel", "OCI", "Ports"]),
+        target("LiveItems", ["ClusterModel", "OCI", "Ports"]),
         target("LLB", in: "Sources/Values", ["OCI", protobuf]),
         target("SourcePolicies", in: "Sources/Values", ["LLB"]),
 
@@ -142,31 +143,34 @@ let package = Package(
             "Executing", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
-                "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry", "Snapshots", "Solver",
+                "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry", "Snapshots", "Solver",
                 "Tasks", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "History", in: "Sources/Node",
             ["ClusterModel", "ContentStore", "Files", "Gossip", "OCI", "Peers", "Ports", "Tasks", logging]),
         target(
+            "LivePage", in: "Sources/Node",
+            ["ClusterModel", "Gossip", "LiveItems", "OCI", "Peers", "Ports", "Tasks"]),
+        target(
             "Home", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
-                "Git", "Gossip", "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
+                "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
                 "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
             [
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "OCI", "Peers", "Ports",
+                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI", "Peers", "Ports",
                 "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire", "Worker", logging,
                 protobuf,
             ]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
-                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
+                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
@@ -176,7 +180,7 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "PeerRuntime",
+                "LivePage", "PeerRuntime",
                 "Provenance", "Registry", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),

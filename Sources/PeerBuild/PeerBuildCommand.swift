@@ -14,7 +14,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
         version: version,
         subcommands: [
             NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
-            ReplayCommand.self, StatusCommand.self,
+            ReplayCommand.self, StatusCommand.self, TopCommand.self,
             ExplainCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self, UncordonCommand.self,
             CordonCommand.self, LeaveCommand.self,
             KeysCommand.self, StoreCommand.self, VersionCommand.self,

@@ -48,11 +48,16 @@ package protocol BuildHandle: AnyObject, Sendable {
     var exportResponses: [Int: [String: String]] { get }
     /// The provenance of each platform's tree, for the build's record; keyed by platform id, empty for a single tree.
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
+    /// The build and its steps in the lines of `LiveCluster`, for its record; nil when the live page does not show it.
+    var storyText: [UInt8]? { get }
 }
 
 extension BuildHandle {
     /// None, for builds whose steps nobody noted.
     package func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
+
+    /// None, for builds whose steps nobody noted.
+    package var storyText: [UInt8]? { nil }
 }
 
 /// An in-toto predicate that a build's record refers to.

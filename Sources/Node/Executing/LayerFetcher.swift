@@ -141,7 +141,7 @@ package struct LayerFetcher: Sendable {
         var observer = PullObserver()
         observer.received = { peer, content, _ in
             tally?.add(pulled: content, from: PeerID(rawValue: peer))
-            counters.add(\.layerBytesPulled, UInt64(content))
+            counters.add(pulled: content, from: PeerID(rawValue: peer))
             if isEarly { counters.add(\.layerBytesPrefetched, UInt64(content)) }
         }
         observer.deduplicated = { bytes in
@@ -200,7 +200,7 @@ package struct LayerFetcher: Sendable {
         } onCancel: {
             stream.reset()
         }
-        counters.add(\.layerBytesPulled, UInt64(max(0, pulled.value)))
+        counters.add(pulled: pulled.value, from: peer)
         TransferTally.current?.add(pulled: pulled.value, from: peer)
     }
 }

@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
+internal import LiveItems
 internal import Logging
 internal import Peers
 internal import Ports
@@ -66,7 +67,7 @@ struct StepFollowing: Sendable {
     private func follow(
         _ execution: Execution, at holder: PeerID, _ observer: Execution.Observer, _ listening: Listening
     ) async {
-        let reason = "waiting for another build, which runs this step on \(dialer.name(of: holder))"
+        let reason = "\(StepTrail.followingWait), which runs this step on \(dialer.name(of: holder))"
         try? await WaitNotice.during(reason, observer.progress) { _ in
             while listening.holder == holder, try await !join(execution, at: holder, observer, listening) {
                 try await Task.sleep(for: Self.retryDelay)

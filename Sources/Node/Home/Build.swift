@@ -320,7 +320,7 @@ final class Build: BuildHandle {
             await end()
             return response
         } catch {
-            await end()
+            await end(failure: "\(error)")
             throw error
         }
     }
@@ -383,15 +383,15 @@ final class Build: BuildHandle {
         }
     }
 
-    func abandon(reason: String) async { await end() }
+    func abandon(reason: String) async { await end(failure: reason) }
 
     /// Ends the build for a reason of this node's; its client hears it.
     func stop(reason: String) async {
         stopReason.fulfil(reason)
-        await end()
+        await end(failure: reason)
     }
 
-    private func end() async {
+    private func end(failure: String? = nil) async {
         let isFirst = isOver.withLock { over in
             defer { over = true }
             return !over
@@ -399,6 +399,7 @@ final class Build: BuildHandle {
         guard isFirst else { return }
         await containers.end()
         failures.end()
+        await closeStory(failure: failure)
         await node.solver.end(request.reference)
         node.madeInputs.forget(request.reference)
         blobs.end()

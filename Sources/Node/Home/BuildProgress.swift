@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Foundation
 internal import LLB
+internal import LiveItems
 internal import OCI
 internal import Ports
 internal import Solver
@@ -13,7 +14,10 @@ final class BuildProgress: Sendable {
         var order: [Digest] = []
         var reports: [Digest: BuildReport.Vertex] = [:]
         var exportMoved = MovedBytes()
+        var notes = StoryNotes()
     }
+
+    private static let linkPrefix = "[live] "
 
     let log = EventLog()
     let started: Int64
@@ -31,6 +35,7 @@ final class BuildProgress: Sendable {
                 guard state.vertices[vertex.digest] == nil else { return false }
                 state.vertices[vertex.digest] = progress
                 state.order.append(vertex.digest)
+                state.notes.note(vertex)
                 return true
             }
             if isNew { log.append(.vertex(progress)) }
@@ -67,6 +72,9 @@ final class BuildProgress: Sendable {
         log.append(.warning(BuildWarning(vertex: digest, short: text)))
         complete(digest, isCached: false)
     }
+
+    /// Shows the address of the build's page as a vertex: the only kind of line that all clients show in its place.
+    func show(link: String) async { try? await around(Self.linkPrefix + link) { _ in } }
 
     func begin(_ digest: Digest, at time: Int64 = UnixTime.now()) {
         change(digest) {
@@ -137,6 +145,31 @@ final class BuildProgress: Sendable {
         }
         for peer in report.moved.served.keys { report.servers[peer] = name(peer) }
         return report
+    }
+
+    @discardableResult
+    func changeStory<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
+        state.withLock { body(&$0.notes) }
+    }
+
+    /// The build for the live page; `summary` has what the request says.
+    func story(_ summary: BuildStory.Summary) -> BuildStory {
+        var story = BuildStory(summary, steps: [])
+        state.withLock { state in
+            (story.summary.ended, story.summary.error) = (state.notes.ended, state.notes.failure)
+            for digest in state.order {
+                guard let vertex = state.vertices[digest], !vertex.name.hasPrefix(Self.linkPrefix) else { continue }
+                story.summary.total += 1
+                if vertex.completed != nil { story.summary.completed += 1 }
+                if vertex.isCached { story.summary.cached += 1 }
+                guard story.steps.count < BuildStory.stepsMax else { continue }
+                story.steps.append(
+                    StepStory(
+                        vertex, kind: state.notes.kinds[digest] ?? .other, report: state.reports[digest],
+                        trail: state.notes.trails[digest] ?? StepTrail()))
+            }
+        }
+        return story
     }
 
     func view(reference: String, home: String) -> BuildView {

@@ -1,8 +1,10 @@
+internal import CacheMap
 internal import ClusterModel
 internal import Executing
 internal import Gossip
 internal import Images
 internal import LLB
+internal import LiveItems
 internal import Logging
 internal import OCI
 internal import Peers
@@ -65,6 +67,10 @@ struct Dispatcher: Sendable {
     let gate = DispatchGate()
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        var trail = StepTrail()
+        (trail.build, trail.key, trail.queued) = (work.build, work.assignment.key.digest, UnixTime.now())
+        trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        work.feed.changeTrail { $0 = trail }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -224,7 +230,10 @@ struct Dispatcher: Sendable {
     private func observer(of work: Work) -> Execution.Observer {
         let feed = work.feed
         return Execution.Observer(
-            started: { feed.begin() }, log: { feed.log($0, $1) },
+            started: {
+                feed.changeTrail { $0.ran = UnixTime.now() }
+                feed.begin()
+            }, log: { feed.log($0, $1) },
             progress: { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) })
     }
 }

@@ -1,4 +1,5 @@
 internal import DockerfileFrontend
+package import LiveItems
 internal import Peers
 package import Ports
 internal import Provenance
@@ -33,6 +34,8 @@ package final class OwnBuilds: BuildBackend {
     /// What builds may be granted when they ask for it.
     private let entitlements: Set<String>
     private let state = Mutex(State())
+    /// The live page; pending where there is none.
+    package let audience = Promise<any BuildAudience>()
 
     /// `name` is what this node is called; `entitlements` may be granted to builds that ask for them; `worker`
     /// describes the node to clients, and `devices` are those that its steps may have now.
@@ -63,6 +66,9 @@ package final class OwnBuilds: BuildBackend {
         _ = try SBOMScan.request(request.attributes)
         let terms = try BuildTerms(options: request.attributes)
         let build = Build(request, node: home) { [weak self] build in self?.ended(build) }
+        if build.isShown, let link = try? await audience.outcome?.get().link(to: request.reference) {
+            await build.progress.show(link: link)
+        }
         let isNew = try state.withLock { state in
             if let reason = state.stopReason { throw BuildError(reason) }
             guard state.running.count < Self.buildsMax else {
@@ -84,7 +90,14 @@ package final class OwnBuilds: BuildBackend {
         return build
     }
 
+    /// The builds that run, as the live page shows them.
+    package var stories: [BuildStory] { state.withLock { Array($0.running.values) }.compactMap(\.story) }
+
     private func ended(_ build: Build) {
+        if let story = build.story {
+            let saved = build.progress.changeStory { $0.imageBytes } &- story.registryBytes
+            try? audience.outcome?.get().ended(story, registryBytesSaved: max(0, saved))
+        }
         state.withLock { $0.running[build.request.reference] = nil }
         guard !build.request.isInternal else { return }
         let report = report(of: build)

@@ -57,6 +57,9 @@ actor Placer {
     /// Learns how long a step took.
     func ran(_ name: String, seconds: Double) { _ = queue.handle(.ran(name, seconds: seconds)) }
 
+    /// The time that steps of this name took before; nil when none has run for this home.
+    func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
+
     /// Learns how fast content comes from outside the cluster.
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import LiveItems
 internal import OCI
 internal import Ports
 internal import Synchronization
@@ -22,6 +23,7 @@ final class VertexFeed: Sendable {
         var end: (isCached: Bool, error: String)?
         var report: BuildReport.Vertex
         var hasReport = false
+        var trail = StepTrail()
     }
 
     let digest: Digest
@@ -38,6 +40,7 @@ final class VertexFeed: Sendable {
         state.withLock { state in
             guard !state.builds.contains(where: { $0 === build }) else { return }
             state.builds.append(build)
+            build.changeStory { [trail = state.trail] in $0.trails[digest] = trail }
             if let started = state.started { build.begin(digest, at: started) }
             for status in state.statuses { build.log.append(.status(status)) }
             for log in state.logs { build.log.append(.log(log)) }
@@ -55,6 +58,7 @@ final class VertexFeed: Sendable {
     func relay(to other: VertexFeed) {
         state.withLock { state in
             state.relays.append(other)
+            other.changeTrail { [trail = state.trail] in $0 = trail }
             if state.started != nil { other.begin() }
             for status in state.statuses {
                 other.status(
@@ -103,6 +107,8 @@ final class VertexFeed: Sendable {
     /// Shows progress of one thing inside the vertex; the vertex has begun then, whatever it waits for.
     func status(id: String, name: String, current: Int64, total: Int64, done: Bool) {
         begin()
+        // Waits count nothing.
+        if name.isEmpty, current == 0, total == 0 { changeTrail { $0.wait = done ? ($0.wait == id ? nil : $0.wait) : id } }
         let now = UnixTime.now()
         state.withLock { state in
             let index = state.statuses.firstIndex { $0.id == id }
@@ -114,6 +120,15 @@ final class VertexFeed: Sendable {
             if let index { state.statuses[index] = status } else { state.statuses.append(status) }
             for build in state.builds { build.log.append(.status(status)) }
             for relay in state.relays { relay.status(id: id, name: name, current: current, total: total, done: done) }
+        }
+    }
+
+    func changeTrail(_ body: (inout StepTrail) -> Void) {
+        state.withLock { state in
+            body(&state.trail)
+            let trail = state.trail
+            for build in state.builds { build.changeStory { $0.trails[digest] = trail } }
+            for relay in state.relays { relay.changeTrail { $0 = trail } }
         }
     }
 

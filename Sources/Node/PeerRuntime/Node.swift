@@ -8,6 +8,7 @@ internal import GossipShell
 package import History
 package import Home
 internal import Images
+internal import LivePage
 package import Logging
 internal import OCI
 internal import Peers
@@ -83,6 +84,7 @@ package final class Node: Sendable {
             settings, root.stores, fetcher: executing.fetcher, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
+            live: Self.live(root.stores, peers, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             logger: logger)
         machine = MachineSampler(root: root.path)
@@ -141,6 +143,8 @@ package final class Node: Sendable {
     private func listen() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
+        live.show(self)
+        builds.audience.fulfil(live)
         await keepDisk()
         await closePorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
@@ -160,6 +164,7 @@ package final class Node: Sendable {
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
         jobs.start { [weak self] in await self?.keepCopies() }
+        jobs.start { [live] in await live.run() }
         await discover()
         let addresses = await peers.seeds.lookUp()
         await withTaskGroup(of: Void.self) { group in

@@ -5,6 +5,7 @@ internal import Executing
 internal import Foundation
 internal import History
 internal import Home
+internal import LivePage
 internal import Logging
 internal import OCI
 internal import Peers
@@ -36,12 +37,13 @@ struct PeerServer: Sendable {
     let contents: ContentDigests
     let copies: ContextCopies
     let history: HistoryServer
+    let live: LiveNode
     let logger: Logger
     private let calls = PeerCallLog()
 
     init(
         stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: HomeParts, history: HistoryServer,
-        drain: NodeDrain, logger: Logger
+        live: LiveNode, drain: NodeDrain, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
@@ -54,6 +56,7 @@ struct PeerServer: Sendable {
         (exports, sessions, contents) = (home.exports, home.sessions, home.contents)
         copies = home.copies
         self.history = history
+        self.live = live
         self.logger = logger
     }
 
@@ -100,6 +103,7 @@ struct PeerServer: Sendable {
         case .keys: try await keys.serve(stream)
         case .mounts: try await executing.mounts.serve(stream, from: peer)
         case .history: try await history.serve(stream)
+        case .live: try await live.serve(stream)
         case .directories: try await copies.serve(stream, from: peer)
         case .usage: try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
         }

@@ -26,6 +26,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case keys
     /// Records of builds.
     case history
+    /// The things that go on at a node, for the live page at another one.
+    case live
     /// Has a holder write layers to a cache outside the cluster.
     case cachePush
     /// Versions of cache mounts.
@@ -39,7 +41,7 @@ package enum PeerService: String, Sendable, CaseIterable {
     var priority: StreamPriority {
         switch self {
         case .layer, .blob, .image: .pull
-        case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
+        case .have, .live, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
             .control
         }

@@ -1,6 +1,7 @@
 internal import BuildKitAPI
 internal import DiskAccount
 internal import Foundation
+internal import LivePage
 internal import Logging
 internal import PeerRuntime
 
@@ -52,7 +53,7 @@ final class RunningNode: Sendable {
         do {
             let server = try APIServer(
                 addresses: addresses, tls: tls, backend: node.builds, cache: node, history: node.history, cluster: node,
-                running: node.history, door: node.door, logger: logger)
+                running: node.history, live: node.live.cluster, door: node.door, logger: logger)
             let running = RunningNode(node: node, server: server)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")

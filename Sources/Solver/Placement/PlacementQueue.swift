@@ -152,6 +152,9 @@ package struct PlacementQueue: Sendable {
         return offer
     }
 
+    /// The time that steps of this name took before; nil when none has run.
+    package func knownSeconds(of name: String) -> Double? { estimates.known(RunTimeEstimates.coarse(name)) }
+
     private func turn(of id: PlacementID) -> PlacementRequest {
         guard let first = line.first, first.id == id else {
             preconditionFailure("placement \(id.number) spoke in the turn of \(line.first?.id.number ?? 0)")

@@ -1,11 +1,12 @@
 internal import ClientProtocol
+internal import FoundationEssentials
 internal import GRPCCore
 internal import OCI
 internal import Ports
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// `peerbuild.v1.Builds`: what `peerbuild attach` and `peerbuild cancel` ask, about the builds of all nodes.
+/// `peerbuild.v1.Builds`: what `peerbuild attach`, `cancel` and `top` ask, about the builds of all nodes.
 struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     /// Between two looks at a build that has no home, or is being cancelled.
     private static let lookPeriod = Duration.milliseconds(250)
@@ -19,7 +20,23 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
 
     let history: any BuildHistory
     let running: any RunningBuilds
+    let live: (any LiveCluster)?
     let shutdown: ServerShutdown
+
+    func watch(
+        request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchNews>, context: ServerContext
+    ) async throws {
+        guard let live else { throw RPCError(code: .unimplemented, message: "this server shows no cluster") }
+        try await cancelledByClient(context, shutdown) {
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                // A node that stops does not wait for those who only look.
+                group.addTask { _ = try await shutdown.grace }
+                group.addTask { try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) } }
+                do { try await group.next() } catch { throw RPCError(code: .unavailable, message: "\(error)") }
+            }
+        }
+    }
 
     func attach(
         request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext

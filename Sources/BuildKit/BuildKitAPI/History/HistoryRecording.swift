@@ -84,6 +84,7 @@ final class HistoryRecording: Sendable {
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
         let status = error.map { RecordedError.status(of: $0) }
         await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
+        await part("its steps", &draft) { try self.addStory(to: &$0) }
         if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
         await part("its image", &draft) { try await self.addImages(to: &$0) }
         if let result { await part("its provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
@@ -165,6 +166,12 @@ final class HistoryRecording: Sendable {
         draft.record.numWarnings = Int32(clamping: counts.warnings)
         let spans = try trace.encoded(reference: started.ref, created: created, completed: completed, error: error)
         draft.record.trace = draft.add(try write(spans), BuildTrace.mediaType)
+    }
+
+    private func addStory(to draft: inout Draft) throws {
+        guard let blob = try build.storyText.map(write) else { return }
+        draft.add(blob)
+        draft.record.exporterResponse[BuildRecords.storyKey] = blob.digest.description
     }
 
     private func add(_ status: Google_Rpc_Status, to draft: inout Draft) throws {

@@ -21,6 +21,9 @@ package final class APIServer: Sendable {
     /// The addresses served, with their real ports.
     package let addresses: [APIAddress]
 
+    /// The builds of all nodes, for the live page.
+    package let records: any RecordedBuilds
+
     private let sockets: [ListeningSocket]
     private let servers: [GRPCServer<HTTP2ServerTransport>]
     private let shutdown: ServerShutdown
@@ -33,7 +36,7 @@ package final class APIServer: Sendable {
     package init(
         addresses: [APIAddress], tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        door: ClientDoor = ClientDoor(), logger: Logger
+        live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []
@@ -59,8 +62,9 @@ package final class APIServer: Sendable {
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(door: door),
             ClusterService(cluster: cluster),
-            BuildsService(history: history, running: running ?? builds, shutdown: shutdown),
+            BuildsService(history: history, running: running ?? builds, live: live, shutdown: shutdown),
         ]
+        records = BuildRecords(history: history, running: running ?? builds)
         running?.include(builds)
         self.builds = builds
         self.shutdown = shutdown

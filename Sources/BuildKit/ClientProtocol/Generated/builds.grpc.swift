@@ -22,6 +22,19 @@ package enum Peerbuild_V1_Builds: Sendable {
     package static let descriptor = GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds")
     /// Namespace for method metadata.
     package enum Method: Sendable {
+        /// Namespace for "Watch" metadata.
+        package enum Watch: Sendable {
+            /// Request type for "Watch".
+            package typealias Input = Peerbuild_V1_WatchRequest
+            /// Response type for "Watch".
+            package typealias Output = Peerbuild_V1_WatchNews
+            /// Descriptor for "Watch".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Watch",
+                type: .serverStreaming
+            )
+        }
         /// Namespace for "Attach" metadata.
         package enum Attach: Sendable {
             /// Request type for "Attach".
@@ -50,6 +63,7 @@ package enum Peerbuild_V1_Builds: Sendable {
         }
         /// Descriptors for all methods in the "peerbuild.v1.Builds" service.
         package static let descriptors: [GRPCCore.MethodDescriptor] = [
+            Watch.descriptor,
             Attach.descriptor,
             Cancel.descriptor
         ]
@@ -78,6 +92,24 @@ extension Peerbuild_V1_Builds {
     /// Where possible, prefer using the stricter, less-verbose ``ServiceProtocol``
     /// or ``SimpleServiceProtocol`` instead.
     package protocol StreamingServiceProtocol: GRPCCore.RegistrableRPCService {
+        /// Handle the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_WatchRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WatchNews` messages.
+        func watch(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WatchRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -123,6 +155,24 @@ extension Peerbuild_V1_Builds {
     /// the ``SimpleServiceProtocol``. If you need fine grained control over your RPCs then
     /// use ``StreamingServiceProtocol``.
     package protocol ServiceProtocol: Peerbuild_V1_Builds.StreamingServiceProtocol {
+        /// Handle the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WatchNews` messages.
+        func watch(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_WatchRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -166,6 +216,25 @@ extension Peerbuild_V1_Builds {
     /// doesn't provide access to request or response metadata. If you need access to these
     /// then use ``ServiceProtocol`` instead.
     package protocol SimpleServiceProtocol: Peerbuild_V1_Builds.ServiceProtocol {
+        /// Handle the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_WatchRequest` message.
+        ///   - response: A response stream of `Peerbuild_V1_WatchNews` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        func watch(
+            request: Peerbuild_V1_WatchRequest,
+            response: GRPCCore.RPCWriter<Peerbuild_V1_WatchNews>,
+            context: GRPCCore.ServerContext
+        ) async throws
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -210,6 +279,17 @@ extension Peerbuild_V1_Builds {
 extension Peerbuild_V1_Builds.StreamingServiceProtocol {
     package func registerMethods<Transport>(with router: inout GRPCCore.RPCRouter<Transport>) where Transport: GRPCCore.ServerTransport {
         router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Watch.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchNews>(),
+            handler: { request, context in
+                try await self.watch(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Builds.Method.Attach.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_AttachRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_AttachEvent>(),
@@ -237,6 +317,17 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
 // Default implementation of streaming methods from 'StreamingServiceProtocol'.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.ServiceProtocol {
+    package func watch(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WatchRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews> {
+        let response = try await self.watch(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return response
+    }
+
     package func attach(
         request: GRPCCore.StreamingServerRequest<Peerbuild_V1_AttachRequest>,
         context: GRPCCore.ServerContext
@@ -263,6 +354,23 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
 // Default implementation of methods from 'ServiceProtocol'.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.SimpleServiceProtocol {
+    package func watch(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_WatchRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews> {
+        return GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>(
+            metadata: [:],
+            producer: { writer in
+                try await self.watch(
+                    request: request.message,
+                    response: writer,
+                    context: context
+                )
+                return [:]
+            }
+        )
+    }
+
     package func attach(
         request: GRPCCore.ServerRequest<Peerbuild_V1_AttachRequest>,
         context: GRPCCore.ServerContext
@@ -303,6 +411,29 @@ extension Peerbuild_V1_Builds {
     /// You don't need to implement this protocol directly, use the generated
     /// implementation, ``Client``.
     package protocol ClientProtocol: Sendable {
+        /// Call the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WatchRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchNews` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func watch<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WatchRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchNews>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
         /// Call the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -364,6 +495,38 @@ extension Peerbuild_V1_Builds {
         ///   - client: A `GRPCCore.GRPCClient` providing a communication channel to the service.
         package init(wrapping client: GRPCCore.GRPCClient<Transport>) {
             self.client = client
+        }
+
+        /// Call the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WatchRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchNews` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func watch<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WatchRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchNews>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.serverStreaming(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Watch.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
         }
 
         /// Call the "Attach" method.
@@ -437,6 +600,33 @@ extension Peerbuild_V1_Builds {
 // Helpers providing default arguments to 'ClientProtocol' methods.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.ClientProtocol {
+    /// Call the "Watch" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Shows all that goes on in the cluster, then each change.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func watch<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+    ) async throws -> Result where Result: Sendable {
+        try await self.watch(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchNews>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
     /// Call the "Attach" method.
     ///
     /// > Source IDL Documentation:
@@ -497,6 +687,37 @@ extension Peerbuild_V1_Builds.ClientProtocol {
 // Helpers providing sugared APIs for 'ClientProtocol' methods.
 @available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
 extension Peerbuild_V1_Builds.ClientProtocol {
+    /// Call the "Watch" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Shows all that goes on in the cluster, then each change.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func watch<Result>(
+        _ message: Peerbuild_V1_WatchRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.watch(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
     /// Call the "Attach" method.
     ///
     /// > Source IDL Documentation:

@@ -188,7 +188,7 @@ extension ImageShare {
             switch try await next(on: stream, within: limit) {
             case .bytes(let bytes):
                 try flight.write(bytes)
-                counters.add(\.layerBytesPulled, UInt64(bytes.count))
+                counters.add(pulled: Int64(bytes.count), from: peer)
                 TransferTally.current?.add(pulled: Int64(bytes.count), from: peer)
                 source.progress(blob.digest.description, "", flight.written, max(blob.size, flight.written), false)
             case .waiting: continue

@@ -25,6 +25,10 @@ final class NodeDrain: Sendable {
     private let executing: ExecutionParts
     private let builds: OwnBuilds
     private let isStopping = Atomic(false)
+    private let words = Mutex<String?>(nil)
+
+    /// How far the last drain has come, for the live page.
+    var lastWords: String? { words.withLock(\.self) }
 
     init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: OwnBuilds)
     {
@@ -58,8 +62,14 @@ final class NodeDrain: Sendable {
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
             dialer: peers.cluster)
         let limit = limit ?? self.limit
+        words.withLock { $0 = nil }
         let (sight, isLate) = try await follow(limit, giver, tell)
-        try await tell(DrainWords(node: name, sight, await giver.tally).last(after: isLate ? limit : nil))
+        try await tell(noted(DrainWords(node: name, sight, await giver.tally).last(after: isLate ? limit : nil)))
+    }
+
+    private func noted(_ news: DrainNews) -> DrainNews {
+        words.withLock { $0 = news.text }
+        return news
     }
 
     private enum Wakening { case look, passEnded }
@@ -90,7 +100,7 @@ final class NodeDrain: Sendable {
                 }
                 if .now - told >= Self.newsPeriod {
                     told = .now
-                    try await tell(DrainWords(node: name, sight, await giver.tally).underWay)
+                    try await tell(noted(DrainWords(node: name, sight, await giver.tally).underWay))
                 }
                 if wakening == .look {
                     group.addTask {

@@ -1,0 +1,72 @@
+/// The work that a node's builds did not have to do, for each hour of the last day.
+///
+/// The page adds up the hours since its own midnight.
+package struct HourlySavings: Sendable, Hashable {
+    /// A day on which clocks change has 25.
+    package static let hoursMax = 25
+    private static let nanosecondsPerHour: Int64 = 3_600_000_000_000
+
+    /// Counts of one hour, or of one build.
+    package struct Counts: Sendable, Hashable {
+        package var builds: Int64 = 0
+        /// Commands that ran.
+        package var ran: Int64 = 0
+        /// Commands that were cached, or ran for another build.
+        package var saved: Int64 = 0
+        /// The time that those took when they ran, as far as a node knows it.
+        package var savedMilliseconds: Int64 = 0
+        /// Of images that builds used without a pull.
+        package var registryBytes: Int64 = 0
+
+        package init() {}
+
+        fileprivate var numbers: [Int64] { [builds, ran, saved, savedMilliseconds, registryBytes] }
+
+        fileprivate init(_ numbers: [Int64]) {
+            (builds, ran, saved) = (numbers[0], numbers[1], numbers[2])
+            (savedMilliseconds, registryBytes) = (numbers[3], numbers[4])
+        }
+    }
+
+    /// By hours since 1970.
+    private var hours: [Int64: Counts] = [:]
+
+    /// Reads what `text` gave, and leaves out lines that it cannot read.
+    package init(text: String = "") {
+        for line in text.split(separator: "\n").suffix(Self.hoursMax) {
+            let numbers = line.split(separator: " ").compactMap { UInt64($0).flatMap(Int64.init(exactly:)) }
+            guard numbers.count == 6, numbers[0] < Int64.max / Self.nanosecondsPerHour else { continue }
+            hours[numbers[0]] = Counts(Array(numbers.dropFirst()))
+        }
+    }
+
+    /// A line of numbers for each hour.
+    package var text: String {
+        sorted.map { ([$0.key] + $0.value.numbers).map(String.init).joined(separator: " ") + "\n" }.joined()
+    }
+
+    private var sorted: [(key: Int64, value: Counts)] { hours.sorted { $0.key < $1.key } }
+
+    /// Counts at `time`, in nanoseconds since 1970, and forgets hours that are not of the day before it.
+    package mutating func add(_ counts: Counts, at time: Int64) {
+        let hour = time / Self.nanosecondsPerHour
+        let sums = zip(hours[hour, default: Counts()].numbers, counts.numbers).map { $0.addingReportingOverflow($1) }
+        hours[hour] = Counts(sums.map { $0.overflow ? .max : $0.partialValue })
+        hours = hours.filter { (hour - Self.hoursMax + 1...hour).contains($0.key) }
+    }
+
+    /// Its line, whose key is `d`.
+    package var line: ItemLine {
+        var line = ItemLine("d")
+        let objects = sorted.map { hour, counts in
+            var object = ItemLine("")
+            object.add("start", time: hour * Self.nanosecondsPerHour)
+            for (name, number) in zip(["builds", "ran", "saved", "time", "registry"], counts.numbers) {
+                object.add(name, number: number)
+            }
+            return object
+        }
+        line.add("hours", objects: objects)
+        return line
+    }
+}

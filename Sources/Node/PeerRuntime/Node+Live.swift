@@ -1,0 +1,37 @@
+internal import CacheMap
+internal import Executing
+internal import Home
+package import LiveItems
+package import LivePage
+internal import Peers
+internal import Records
+internal import Snapshots
+
+/// The node as the live page shows it.
+extension Node: LiveSource {
+    static func live(_ stores: NodeStores, _ peers: PeerParts, _ jobs: Jobs) -> LiveNode {
+        let costs = StepCosts {
+            (try? stores.records.record(for: CacheKey($0)))?.cost ?? 0
+        } holders: { [digests = peers.digests] keys in
+            await digests.holders(of: keys.map { CacheKey($0) })
+        }
+        return LiveNode(root: stores.root, costs: costs, dialer: peers.cluster, jobs: jobs)
+    }
+
+    /// Its share of the live page.
+    package var live: LiveNode { server.live }
+
+    package var stories: [BuildStory] { builds.stories }
+
+    package var pulls: RecentPulls { executing.counters.pulls }
+
+    package func sight() async -> NodeSight {
+        var sight = NodeSight()
+        sight.disk = DiskKeeper.space(at: root.path)
+        sight.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
+        sight.drain = door.refusal == nil ? nil : server.drains.own.lastWords
+        sight.warnings = await peers.cluster.warnings
+        if let lack = executing.fitness.lack { sight.warnings.insert("gets no steps: \(lack)", at: 0) }
+        return sight
+    }
+}

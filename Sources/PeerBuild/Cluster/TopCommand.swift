@@ -1,0 +1,46 @@
+internal import ArgumentParser
+internal import BuildClient
+internal import Foundation
+internal import Glibc
+internal import Synchronization
+
+/// `peerbuild top`.
+struct TopCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "top", abstract: "Shows what all nodes run and what waits, as it happens.")
+
+    /// The size of a screen that is no terminal.
+    private static let plainSize = (columns: 80, rows: Int.max)
+    /// The only picture waits this long for nodes that say nothing.
+    private static let patience = Duration.seconds(3)
+
+    @OptionGroup var node: NodeOptions
+    @Flag(help: "Print one picture and end, as without a terminal.") var once = false
+
+    func run() async throws {
+        let isLive = !once && isatty(STDOUT_FILENO) == 1
+        let (picture, start) = (Mutex(TopPicture()), ContinuousClock.now)
+        try await node.withNode { connection in
+            try await connection.watch { lines in
+                picture.withLock { picture in
+                    guard picture.take(lines) else { return true }
+                    guard isLive || picture.isComplete || .now - start > Self.patience else { return true }
+                    let size = Self.size
+                    let rows = picture.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
+                    // Over the last picture, so that nothing flickers, and an interrupt leaves nothing to restore.
+                    let screen = "\u{1B}[H" + rows.joined(separator: "\u{1B}[K\n") + "\u{1B}[J"
+                    Terminal.printResult(isLive ? screen : rows.joined(separator: "\n"))
+                    return isLive
+                }
+            }
+        }
+    }
+
+    private static var size: (columns: Int, rows: Int) {
+        var size = winsize()
+        guard ioctl(STDOUT_FILENO, UInt(TIOCGWINSZ), &size) == 0, size.ws_col > 0, size.ws_row > 1 else {
+            return plainSize
+        }
+        return (Int(size.ws_col), Int(size.ws_row))
+    }
+}
