@@ -145,7 +145,8 @@ let package = Package(
             "Executing", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
-                "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry", "Snapshots", "Solver",
+                "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry",
+                "Snapshots", "Solver",
                 "Tasks", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
@@ -158,22 +159,26 @@ let package = Package(
             "Home", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
-                "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
+                "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance",
+                "Records",
                 "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
             [
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI", "Peers", "Ports",
+                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI",
+                "Peers", "Ports",
                 "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire", "Worker", logging,
                 protobuf,
             ]),
-        target("Watching", in: "Sources/Node", ["HTTPServing", "PeerRuntime", "Ports"]),
+        .target(name: "PageFiles", path: "Sources/Node/PageFiles", exclude: ["site"]),
+        target("Watching", in: "Sources/Node", ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports"]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
-                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
+                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports",
+                "SourcePolicies", "Tasks",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
@@ -223,6 +228,7 @@ let package = Package(
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
         tests("PathPatternsTests", ["PathPatterns"]),
         tests("DiskAccountTests", ["CacheMap", "ClusterModel", "DiskAccount", "OCI", "Ports"]),
+        tests("LiveItemsTests", ["ClusterModel", "LiveItems", "OCI", "Ports"]),
         tests("FileSyncTests", ["ClientProtocol", "CLinux", "FileSync", protobuf]),
         tests("HTTP2Tests", ["HTTP2", grpcCore]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),

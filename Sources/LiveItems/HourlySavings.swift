@@ -52,7 +52,7 @@ package struct HourlySavings: Sendable, Hashable {
         let hour = time / Self.nanosecondsPerHour
         let sums = zip(hours[hour, default: Counts()].numbers, counts.numbers).map { $0.addingReportingOverflow($1) }
         hours[hour] = Counts(sums.map { $0.overflow ? .max : $0.partialValue })
-        hours = hours.filter { (hour - Self.hoursMax + 1...hour).contains($0.key) }
+        hours = hours.filter { (hour - Int64(Self.hoursMax) + 1...hour).contains($0.key) }
     }
 
     /// Its line, whose key is `d`.

@@ -1,4 +1,4 @@
-package import OCI
+internal import OCI
 package import Ports
 
 /// One vertex of a build as the live page shows it.

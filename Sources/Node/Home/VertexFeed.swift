@@ -108,7 +108,9 @@ final class VertexFeed: Sendable {
     func status(id: String, name: String, current: Int64, total: Int64, done: Bool) {
         begin()
         // Waits count nothing.
-        if name.isEmpty, current == 0, total == 0 { changeTrail { $0.wait = done ? ($0.wait == id ? nil : $0.wait) : id } }
+        if name.isEmpty, current == 0, total == 0 {
+            changeTrail { $0.wait = done ? ($0.wait == id ? nil : $0.wait) : id }
+        }
         let now = UnixTime.now()
         state.withLock { state in
             let index = state.statuses.firstIndex { $0.id == id }

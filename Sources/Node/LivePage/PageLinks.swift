@@ -52,5 +52,7 @@ final class PageLinks: Sendable {
         return isOnThisMachine || !isLoopback(host) ? text : nil
     }
 
-    private static func isLoopback(_ host: String) -> Bool { host.hasPrefix("127.") || ["::1", "localhost"].contains(host) }
+    private static func isLoopback(_ host: String) -> Bool {
+        host.hasPrefix("127.") || ["::1", "localhost"].contains(host)
+    }
 }

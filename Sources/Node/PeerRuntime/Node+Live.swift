@@ -3,9 +3,12 @@ internal import Executing
 internal import Home
 package import LiveItems
 package import LivePage
+internal import OCI
 internal import Peers
+internal import Ports
 internal import Records
 internal import Snapshots
+internal import Worker
 
 /// The node as the live page shows it.
 extension Node: LiveSource {

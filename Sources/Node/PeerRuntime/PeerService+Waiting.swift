@@ -9,7 +9,8 @@ extension PeerService {
     var waitingMessage: [UInt8]? {
         switch self {
         case .layer, .blob: TransferMessage.waiting.encoded()
-        case .have, .live, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
+        case .have, .live, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests,
+            .gossip,
             .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
             nil
         }

@@ -41,7 +41,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     var priority: StreamPriority {
         switch self {
         case .layer, .blob, .image: .pull
-        case .have, .live, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
+        case .have, .live, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip,
+            .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts:
             .control
         }

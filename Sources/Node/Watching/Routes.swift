@@ -1,6 +1,7 @@
 package import HTTPServing
+internal import LivePage
 package import PeerRuntime
-internal import Ports
+package import Ports
 
 /// Says which part of a node answers a path of its HTTP port.
 package struct Routes: Sendable {
@@ -8,15 +9,20 @@ package struct Routes: Sendable {
     package static let openPaths: Set<String> = ["/livez", "/readyz"]
 
     private let node: Node
+    private let page: PageRoutes
 
-    package init(node: Node) { self.node = node }
+    /// `records` are the builds that the live page shows after their end.
+    package init(node: Node, records: any RecordedBuilds) {
+        self.node = node
+        page = PageRoutes(cluster: node.live.cluster, records: records)
+    }
 
     /// The response to a request that the server has let in.
     package func answer(_ request: ServedRequest) async -> ServedResponse {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz": return node.door.refusal == nil ? .text("ok") : .text("draining", status: 503)
-        default: return .text("this node has nothing at this path", status: 404)
+        default: return await page.answer(request) ?? .text("this node has nothing at this path", status: 404)
         }
     }
 }

@@ -25,7 +25,8 @@ struct TopPicture {
             isRoundOver = false
             if let tab = line.firstIndex(of: UInt8(ascii: "\t")) {
                 let key = String(decoding: line[..<tab], as: UTF8.self)
-                sources[source, default: [:]][key] = try? JSONDecoder().decode(Item.self, from: Data(line[(tab + 1)...]))
+                sources[source, default: [:]][key] = try? JSONDecoder().decode(
+                    Item.self, from: Data(line[(tab + 1)...]))
                 continue
             }
             let words = String(decoding: line, as: UTF8.self).split(separator: " ").map(String.init)
@@ -122,8 +123,10 @@ struct TopPicture {
     /// Names come from clients: none may steer the terminal.
     private static func printable(_ text: String) -> String {
         let hidden: [Unicode.GeneralCategory] = [.control, .format]
-        return String(String.UnicodeScalarView(text.unicodeScalars.map {
-            hidden.contains($0.properties.generalCategory) ? " " : $0
-        }))
+        return String(
+            String.UnicodeScalarView(
+                text.unicodeScalars.map {
+                    hidden.contains($0.properties.generalCategory) ? " " : $0
+                }))
     }
 }

@@ -44,7 +44,7 @@ struct ConfigurationFile {
             case "provenanceEnvDir": set(.provenanceDirectory, value, [key])
             case "insecure-entitlements": set(.entitlement, value, [key])
             case "log": section(value, [key], ["level": .logLevel, "format": .logFormat])
-            case "http": section(value, [key], ["address": .http])
+            case "http": section(value, [key], ["address": .http, "pageURL": .pageURL])
             case "grpc": readGRPC(value)
             case "worker": readWorker(value)
             case "registry": readRegistries(value)

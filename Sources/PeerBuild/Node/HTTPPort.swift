@@ -2,6 +2,7 @@ internal import BuildKitAPI
 internal import ClusterModel
 internal import Foundation
 internal import HTTPServing
+internal import LivePage
 internal import Logging
 internal import PeerRuntime
 internal import Watching
@@ -16,6 +17,7 @@ struct HTTPPort {
     private let access: HTTPServer.Access
     /// Whether the default port was taken.
     private let hasMoved: Bool
+    private let sharedURL: String?
 
     /// Nil for `--http off`.
     init?(_ configuration: NodeConfiguration) throws {
@@ -32,6 +34,7 @@ struct HTTPPort {
         socket = try Self.open(wanted, mayMove: configuration.http == .usual)
         guard case .tcp(let host, let port) = socket.address else { preconditionFailure("\(socket.address) is no TCP") }
         address = PeerAddress(host: host, port: port)
+        sharedURL = configuration.pageURL
         hasMoved = wanted.port != 0 && wanted.port != port
     }
 
@@ -65,8 +68,13 @@ struct HTTPPort {
     }
 
     /// Begins to answer requests.
-    func serve(_ node: Node, logger: Logger) throws -> HTTPServer {
-        let routes = Routes(node: node)
+    func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {
+        let node = running.node
+        if let page = sharedURL ?? node.pageURL { node.live.servesPage(at: page, isShared: sharedURL != nil) }
+        if let path = ProcessInfo.processInfo.environment["PEERBUILD_PAGE_RECORDING"] {
+            node.live.play(try StreamRecording(path: path))
+        }
+        let routes = Routes(node: node, records: running.server.records)
         let server = try HTTPServer(listening: socket.descriptor, access: access, openPaths: Routes.openPaths) {
             await routes.answer($0)
         }

@@ -16,6 +16,7 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "Directory for all state (default \(NodeConfiguration.defaultRoot)).") var root: String?
     @Option(help: "Client API: unix:///PATH or tcp://HOST:PORT; may be repeated.") var addr: [String] = []
     @Option(help: "HOST:PORT of the page, metrics and probes, or off (default 127.0.0.1:7980).") var http: String?
+    @Option(help: "URL that leads to the page of any node, for the links of builds.") var pageUrl: String?
     @Option(help: "HOST:PORT of gossip and peer links (default port 7946).") var bind: String?
     @Option(help: "HOST:PORT where other nodes reach this one; up to 3, the best first.") var advertise: [String] = []
     @Option(help: "HOST:PORT of a node of the cluster, or a DNS name with SRV records; may be repeated.")
@@ -77,7 +78,7 @@ struct NodeCommand: AsyncParsableCommand {
         var settings = NodeSettings()
         let single: [(NodeSettings.Key, String?)] = [
             (.name, name), (.root, root), (.bind, bind), (.keyGrace, keyGrace), (.clusterKeyFile, clusterKeyFile),
-            (.http, http),
+            (.http, http), (.pageURL, pageUrl),
             (.drainLimit, drainTimeout), (.copiesMin, minCopies), (.copiedCostMin, minCopiesCost),
             (.clusterName, clusterName), (.slots, slots), (.logLevel, logLevel), (.logFormat, logFormat),
             (.authority, authority), (.certificate, certificate), (.key, key), (.runtime, runtime),

@@ -25,6 +25,8 @@ struct NodeConfiguration: Sendable, Hashable {
     var addresses: [ListenAddress] = []
     /// Where the page, metrics and probes are served.
     var http = HTTPSetting.usual
+    /// The address of the live page in builds' links, without a slash at its end; nil for that of a node.
+    var pageURL: String?
     /// HOST:PORT of gossip (UDP) and peer links (TCP).
     var bind = NodeConfiguration.defaultBindWithoutKey
     /// HOST:PORT that other nodes reach this one at, up to 3, the best first; none means what `bind` says.

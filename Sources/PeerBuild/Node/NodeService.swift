@@ -22,7 +22,7 @@ extension NodeCommand {
             let service = try await RunningNode.start(
                 parameters, addresses: configuration.apiAddresses, tls: configuration.apiTLS, logger: logger)
             let web: HTTPServer?
-            do { web = try port?.serve(service.node, logger: logger) } catch {
+            do { web = try port?.serve(service, logger: logger) } catch {
                 await service.stop(grace: .zero)
                 throw error
             }

@@ -301,6 +301,13 @@ extension NodeSettings {
         }
 
         private mutating func readHTTP(_ result: inout NodeConfiguration) {
+            if let url = text(.pageURL) {
+                let isPlain = url.utf8.allSatisfy { (0x21..<0x7F).contains($0) && !"#?@".utf8.contains($0) }
+                if !isPlain || !(url.hasPrefix("http://") || url.hasPrefix("https://")) {
+                    fault(.pageURL, url, "must be a URL without login and query, such as https://builds.example.com")
+                }
+                result.pageURL = url.hasSuffix("/") ? String(url.dropLast()) : url
+            }
             guard let text = text(.http) else { return }
             guard text != "off" else { return result.http = .off }
             guard let (host, port) = Self.endpoint(text) else {

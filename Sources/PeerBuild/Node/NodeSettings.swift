@@ -7,6 +7,7 @@ struct NodeSettings: Sendable {
     enum Key: String, CaseIterable, Sendable {
         case name, root, addr, bind, advertise, join, slots, label, platform, insecure, runtime, mdns
         case http
+        case pageURL = "page-url"
         case clusterKeyFile = "cluster-key-file"
         case clusterName = "cluster-name"
         case spareSlots = "spare-slots"

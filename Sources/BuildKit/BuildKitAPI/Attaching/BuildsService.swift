@@ -32,7 +32,9 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 defer { group.cancelAll() }
                 // A node that stops does not wait for those who only look.
                 group.addTask { _ = try await shutdown.grace }
-                group.addTask { try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) } }
+                group.addTask {
+                    try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) }
+                }
                 do { try await group.next() } catch { throw RPCError(code: .unavailable, message: "\(error)") }
             }
         }

@@ -1,0 +1,73 @@
+// The head of one build, and two builds side by side.
+
+import {criticalPath, ordered, took, words} from './graph.js';
+import {allBuilds, find, now} from './model.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './words.js';
+
+const lasted = build => (build.end ?? build.isLost ?? now()) - build.start;
+const operations = build => ordered(build).filter(step => step.kind === 'run' || step.kind === 'files');
+const isSaved = step => ['here', 'peer', 'cached', 'shared', 'following'].includes(step.state);
+const moved = build => sum(ordered(build).filter(step => !isSaved(step)), step => step.pulled);
+const back = h('a.back', {href: '#'}, '← Cluster');
+
+export function missing(ref, build) {
+  if (build === undefined) return [back, h('h1', 'Looking for the build…')];
+  return [back, h('h1', 'No live node knows this build'), h('p', h('code', ref), ' may not have begun yet. Or its home died while it ran, and its client has not '
+    + 'gone on at another node. Or its record is too old. This page keeps looking.')];
+}
+
+export function head(build) {
+  const steps = operations(build), ran = steps.filter(step => step.state === 'ran'), path = [...criticalPath(build)];
+  const waited = sum(path, step => step.queued && (step.start ?? step.end ?? now()) - step.queued);
+  const others = allBuilds().filter(other => other.ref !== build.ref && other.end).sort((a, b) => (b.name === build.name) - (a.name === build.name));
+  return [
+    back,
+    h('div.head', h('h1', title(build)), badge(...buildState(build)), h('span.actions',
+      h('select', {'data-action': 'compare', 'aria-label': 'Compare with another build', 'disabled': !others.length}, h('option', {value: ''}, 'Compare with…'),
+        others.slice(0, 50).map(other => h('option', {value: other.ref}, `${title(other)}, ${moment(other.start, now())}, ${duration(lasted(other))}`))),
+      h('button', {'data-action': 'trace'}, '↓ Chrome trace'))),
+    h('p', `Began at ${moment(build.start, now())}${build.home ? ` at node ${build.home}` : ''} · `, h('code', build.ref)),
+    h('p.error', build.isLost && !build.end ? `Node ${build.home} is gone. If the client goes on at another node, so does this page.` : build.error),
+    h('div.tiles',
+      tile(duration(lasted(build)), build.end ? `for ${duration(sum(ran, step => took(step, build)))} of work on ${count(new Set(ran.map(step => step.node)).size, 'node')}`
+        : `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')} done`),
+      tile(duration(sum(path, step => took(step, build))), `on the critical path${waited >= 100 ? `, and ${duration(waited)} waiting` : ''}`),
+      tile(`${steps.filter(isSaved).length} of ${steps.length}`, 'steps cached or shared'),
+      tile(size(moved(build)), 'moved between nodes')),
+  ];
+}
+
+// Steps are the same if their stages and commands are, whatever their numbers.
+function byName(build) {
+  const steps = new Map();
+  for (const step of operations(build)) {
+    const {stage, command} = parts(step);
+    let name = `${stage.replace(/ ?\d+\/\d+$/, '')} ${command}`;
+    while (steps.has(name)) name += '+';
+    steps.set(name, step);
+  }
+  return steps;
+}
+
+export function comparison(...refs) {
+  const builds = refs.map(ref => find(ref)), absent = builds.findIndex(build => !build);
+  if (absent >= 0) return missing(refs[absent], builds[absent]);
+  const [first, second] = builds.sort((a, b) => a.start - b.start), tables = builds.map(byName);
+  const pairs = [...new Set([...tables[1].keys(), ...tables[0].keys()])].slice(0, 500).map(name => tables.map(table => table.get(name)));
+  const time = (step, side) => step ? took(step, builds[side]) : 0, longest = Math.max(1, ...pairs.flatMap(pair => pair.map(time)));
+  const gain = lasted(first) - lasted(second);
+  const cell = (step, side) => !step ? h('span.cell.hint', 'not in this build') : h('a.cell', {href: buildLink(builds[side].ref, step.id)},
+    h('span.line', badge(step.state, words(step, builds[side])), h('small', duration(time(step, side)))), meter(time(step, side) / longest));
+  const change = pair => {
+    const more = time(pair[1], 1) - time(pair[0], 0);
+    return h('b', Math.abs(more) < 100 ? '=' : `${more > 0 ? '+' : '−'}${duration(Math.abs(more))}`);
+  };
+  return [
+    back, h('h1', Math.abs(gain) < 100 ? 'Both builds took the same time' : `The later build was ${duration(Math.abs(gain))} ${gain > 0 ? 'faster' : 'slower'}`),
+    h('div.tiles', builds.map((build, side) => tile(duration(lasted(build)),
+      [`${side ? 'later' : 'earlier'}: `, h('a', {href: buildLink(build.ref)}, title(build)), `, ${moment(build.start, now())}, ${buildState(build)[1]} · `
+        + `${operations(build).filter(isSaved).length} of ${operations(build).length} steps cached or shared · ${size(moved(build))} moved`]))),
+    h('section.card', h('div.pair.hint', ['step', 'earlier', 'later', 'change'].map(name => h('span', name))),
+      pairs.map(pair => h('div.pair', h('code', (pair[1] ?? pair[0]).name), pair.map(cell), change(pair)))),
+  ];
+}

@@ -1,0 +1,148 @@
+// The cluster in words: what it does, what waits, what it has saved, and how its nodes are.
+
+import {allBuilds, hue, model, now} from './model.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './words.js';
+
+// Lists that the reader has opened beyond their first rows.
+export const opened = new Set();
+
+function firstOf(name, things, limit, row) {
+  const isOpen = opened.has(name);
+  return [
+    h('div.rows', things.slice(0, isOpen ? 500 : limit).map(row)),
+    things.length > limit && h('button.more', {'data-action': 'open', 'data-value': name}, isOpen ? 'Show fewer' : `Show ${Math.min(500, things.length) - limit} more`),
+  ];
+}
+
+const heading = (name, note) => h('div.title', h('h2', name), h('span.hint', note));
+const chip = build => h('span.chip', {'--hue': hue(build)}, title(build));
+
+function work() {
+  const all = {running: [], queued: [], pending: 0, following: 0};
+  for (const build of model.builds.values()) {
+    if (build.end) continue;
+    for (const step of build.steps.values()) {
+      if (step.kind !== 'run' || !(step.state in all)) continue;
+      if (step.state === 'running' || step.state === 'queued') all[step.state].push({step, build}); else all[step.state]++;
+    }
+  }
+  return all;
+}
+
+export function headline() {
+  if (!model.members.length) return h('h1', 'Looking for the cluster…');
+  const nodes = model.members.filter(member => member.state === 'alive'), {running, queued, following} = work();
+  const builds = [...model.builds.values()].filter(build => !build.end).length;
+  const slots = `${count(nodes.length, 'node')} with ${count(sum(nodes, node => node.slots), 'slot')}`;
+  if (builds) {
+    const more = [queued.length && `${queued.length} in the queue`, following && `${following} shared between builds`];
+    return [h('h1', `${count(builds, 'build')} under way`), h('p', [`${count(running.length, 'step')} running on ${slots}`, ...more].filter(Boolean).join(' · '))];
+  }
+  return [
+    h('h1', 'Nothing to build'),
+    h('p', `${slots}. Begin with `, h('code', 'peerbuild build .'),
+      model.members.length === 1 && [' or add a node with ', h('code', 'peerbuild node --join')]),
+  ];
+}
+
+export function saved() {
+  const midnight = new Date(now()).setHours(0, 0, 0, 0);
+  const hours = [...model.sources.values()].flatMap(source => source.hours ?? []).filter(hour => hour.start + 3600e3 > midnight);
+  const total = name => sum(hours, hour => hour[name]), commands = total('saved') + total('ran');
+  const bars = name => {
+    const values = Array(24).fill(0);
+    for (const hour of hours) values[Math.max(0, Math.min(23, Math.floor((hour.start - midnight) / 3600e3)))] += hour[name];
+    const most = Math.max(1, ...values);
+    return h('span.bars', {title: 'Each hour since midnight'}, values.map(value => h('i', {'--share': (value / most).toFixed(2)})));
+  };
+  return [
+    tile(String(total('saved')), `executions saved today${commands ? `, of ${commands}` : ''}`, bars('saved')),
+    tile(duration(total('time')), 'of work saved today', bars('time')),
+    tile(size(total('registry')), 'not pulled from registries', bars('registry')),
+  ];
+}
+
+// Plays each node's queue through with the times that such steps took before, else those of the node's last steps.
+function forecast(running, queued) {
+  const time = now(), past = new Map(), free = new Map();
+  for (const build of model.builds.values()) {
+    for (const step of build.steps.values()) {
+      if (step.kind !== 'run' || step.state !== 'ran') continue;
+      const known = past.get(step.node) ?? past.set(step.node, {time: 0, steps: 0}).get(step.node);
+      known.time += step.end - step.start;
+      known.steps++;
+    }
+  }
+  const expected = step => step.expected ?? (past.has(step.node) ? past.get(step.node).time / past.get(step.node).steps : Infinity);
+  for (const member of model.members) free.set(member.name, {slots: member.slots ?? 1, ends: []});
+  // A step that is overdue may well take half as long again.
+  for (const {step} of running) free.get(step.node)?.ends.push(Math.max(expected(step) - (time - step.start), (time - step.start - expected(step)) / 2));
+  for (const entry of queued) {
+    const node = free.get(entry.step.node);
+    if (!node) continue;
+    entry.left = node.ends.length < node.slots ? 0 : node.ends.sort((a, b) => a - b || 0).shift();
+    node.ends.push(entry.left + expected(entry.step));
+  }
+}
+
+export function queue() {
+  const {running, queued, pending} = work();
+  forecast(running, queued.sort((a, b) => a.step.queued - b.step.queued));
+  const row = ({step, build, left}) => {
+    const reason = step.wait?.replace(/^waiting for /, 'for ') ?? (step.node ? `for a slot of ${step.node}` : 'for a node');
+    const isForSlot = step.node && (!step.wait || / slots /.test(step.wait));
+    return h('a.row', {href: buildLink(build.ref, step.id)},
+      h('span.main', h('span.line', chip(build), h('code', parts(step).command)), h('small', reason)),
+      h('span.side', h('b', !isForSlot || !isFinite(left) ? 'no estimate' : left < 1e3 ? 'next' : `about ${duration(Math.round(left / 1e3) * 1e3).replace('.0', '')} more`),
+        h('small', `waits ${duration(now() - step.queued)}`)));
+  };
+  return [
+    heading('Queue', pending ? `${count(pending, 'later step')} not ready yet` : ''),
+    queued.length ? firstOf('queue', queued, 6, row) : h('p.empty', 'No step waits for a node.'),
+  ];
+}
+
+export function builds() {
+  const all = allBuilds();
+  const row = build => h('a.row', {href: buildLink(build.ref)},
+    h('span.main', h('span.line', chip(build), badge(...buildState(build))),
+      h('small', [moment(build.start, now()), build.home && `at ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
+        build.cached && `${build.cached} cached`].filter(Boolean).join(' · '))),
+    h('span.side', {'--hue': hue(build)}, h('b', duration((build.end ?? build.isLost ?? now()) - build.start)), !build.end && meter(build.completed / build.total)));
+  return [heading('Builds', ''), all.length ? firstOf('builds', all, 12, row) : h('p.empty', 'The cluster has built nothing yet.')];
+}
+
+const conditions = {
+  'stalled': 'answers late', 'udp-blocked': 'gets no UDP packets', 'address-doubtful': 'may have a wrong --advertise address',
+  'disk-low': 'is short of disk', 'unable': 'cannot run steps', 'key-set-differs': 'has other cluster keys',
+};
+
+// A sentence about a node, and whether it needs a look: 0 no, 1 perhaps, 2 yes.
+function condition(member, node, running) {
+  const {name, state} = member, flags = member.conditions ?? [];
+  if (state === 'left') return [0, `${name} has left the cluster`];
+  if (state === 'dead') return [2, `${name} is gone: it has stopped answering`];
+  if (state !== 'alive') return [2, `${name} does not answer, and may be gone`];
+  if (node?.drain) return [1, node.drain.replace(/^node /, '')];
+  const faults = flags.filter(flag => flag in conditions).map(flag => conditions[flag]);
+  if (faults.length) return [2, `${name} ${faults.join(', and ')}`];
+  if (flags.includes('draining')) return [1, `${name} is cordoned: it gets no new steps, and has ${count(running, 'step')} left`];
+  if (!node) return now() - model.since < 3e3 ? [0, `${name} is being asked…`] : [1, `${name} tells nothing of its work; it has version ${member.version}`];
+  return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'well'}, and ${running ? `runs ${count(running, 'step')}` : 'idle'}`];
+}
+
+export function health() {
+  const running = new Map();
+  for (const {step} of work().running) running.set(step.node, (running.get(step.node) ?? 0) + 1);
+  const nodes = model.members.map(member => {
+    const node = model.sources.get(member.id)?.node, [level, words] = condition(member, node, running.get(member.name) ?? 0);
+    return {member, node, level, words};
+  }).sort((a, b) => b.level - a.level);
+  const row = ({member, node, level, words}) => h('div.row',
+    h(`span.sign.${['ran', 'queued', 'failed'][level]}`, member.state === 'left' ? '–' : ['✓', '!', '✕'][level]),
+    h('span.main', h('span', words), node && h('small', `${size(node.cache)} of layers${node.disk ? ` · ${size(node.free)} of ${size(node.disk)} free` : ''}`),
+      node?.warnings?.map(warning => h('small', warning))),
+    node?.disk && h('span.side', h('small', `disk ${Math.round(100 - 100 * node.free / node.disk)} % full`), meter(1 - node.free / node.disk)));
+  const unwell = nodes.filter(node => node.level).length;
+  return [heading('Disks and health', unwell ? `${unwell} of ${nodes.length} to look at` : 'all is well'), firstOf('health', nodes, 6, row)];
+}

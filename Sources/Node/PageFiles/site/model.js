@@ -1,0 +1,157 @@
+// The cluster as the node's stream tells it (docs/live-page.md). It keeps what the nodes keep, so it does not grow with time.
+
+const silenceLimit = 10e3, retryDelay = 2e3;
+// Builds whose home has gone stay so long, and so many records are kept.
+const lostAge = 600e3, recordsMax = 24;
+
+export const model = {
+  sources: new Map(), // by node id; '-' has the members
+  members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [],
+  offset: 0, link: 'connecting', trouble: '', since: 0, ends: 0, onChange() {},
+};
+export const now = () => Date.now() + model.offset;
+
+const newSource = () => ({builds: new Map(), pulls: new Map(), members: new Map()});
+
+function take(source, line) {
+  const tab = line.indexOf('\t');
+  let value;
+  try { value = tab + 1 < line.length ? JSON.parse(line.slice(tab + 1)) : undefined; } catch { return; }
+  const key = line.slice(0, tab), rest = key.slice(2);
+  const put = (map, id) => { if (value) map.set(value.id = id, value); else map.delete(id); };
+  const steps = ref => source.builds.get(ref)?.steps ?? source.builds.set(ref, {ref, steps: new Map()}).get(ref).steps;
+  if (key === 'n') source.node = value;
+  else if (key === 'd') source.hours = value?.hours;
+  else if (key[0] === 'm') put(source.members, rest);
+  else if (key[0] === 't') put(source.pulls, rest);
+  else if (key[0] === 'b') {
+    if (!value || value.end) model.ends++;
+    if (value) source.builds.set(rest, {...value, ref: rest, steps: steps(rest)}); else source.builds.delete(rest);
+  } else if (key[0] === 's') {
+    const slash = rest.indexOf('/'), ref = rest.slice(slash + 1);
+    if (value || source.builds.has(ref)) put(steps(ref), rest.slice(0, slash));
+  }
+}
+
+const hues = new Map();
+let huesGiven = 0;
+// Builds that begin one after the other get hues that lie far apart.
+export const hue = build => hues.get(build.ref) ?? 250;
+
+function settle() {
+  model.members = [...model.sources.get('-')?.members.values() ?? []];
+  for (const source of model.sources.values()) if (source !== model.sources.get('-')) model.members.push(...source.members.values());
+  model.members.sort((a, b) => byName.compare(a.name, b.name));
+  const all = [...model.sources.values()].flatMap(source => [...source.builds.values()]).filter(build => build.start);
+  // A build that has moved counts at its later home.
+  model.builds = new Map(all.sort((a, b) => a.start - b.start).map(build => [build.ref, build]));
+  for (const [ref, build] of model.lost) if (model.builds.has(ref) || now() - build.isLost > lostAge) model.lost.delete(ref);
+  for (const ref of hues.keys()) if (!model.builds.has(ref)) hues.delete(ref);
+  for (const ref of model.builds.keys()) if (!hues.has(ref)) hues.set(ref, Math.round(255 + 137.5 * huesGiven++) % 360);
+  model.onChange();
+}
+const byName = new Intl.Collator([], {numeric: true});
+
+// Gives the text of an answer in pieces, and gives up when the node says nothing for `silence` milliseconds.
+export async function read(path, signal, silence, takeText) {
+  const late = new AbortController();
+  let timer = setTimeout(() => late.abort(), silence);
+  try {
+    const answer = await fetch(path, {signal: AbortSignal.any([signal, late.signal])});
+    if (!answer.ok) throw new RangeError((await answer.text()).trim());
+    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let piece; !(piece = await reader.read()).done;) {
+      clearTimeout(timer);
+      timer = setTimeout(() => late.abort(), silence);
+      takeText(piece.value);
+    }
+  } finally { clearTimeout(timer); late.abort(); }
+}
+
+// Follows the stream until the signal comes, and begins anew whenever it breaks.
+export async function follow(signal) {
+  while (!signal.aborted) {
+    let rest = '', source = newSource(), isFirst = true;
+    const sources = new Map();
+    const takeLine = line => {
+      if (line[0] === '!') throw new RangeError(line.slice(2));
+      if (line[0] !== '@') return take(source, line);
+      const [, name, word] = line.split(' ');
+      if (word === 'now') {
+        // The least delay tells the difference of the clocks best.
+        const offset = name - Date.now();
+        if (isFirst || offset > model.offset || offset < model.offset - silenceLimit) model.offset = offset;
+        if (isFirst) model.since = now();
+        Object.assign(model, {sources, link: 'live', trouble: ''});
+        isFirst = false;
+        return settle();
+      }
+      if (word === 'gone') {
+        for (const build of sources.get(name)?.builds.values() ?? []) {
+          if (build.start && !build.end) model.lost.set(build.ref, {...build, isLost: now()});
+        }
+        model.ends++;
+        return sources.delete(name);
+      }
+      if (word === 'whole' || !sources.has(name)) sources.set(name, newSource());
+      source = sources.get(name);
+    };
+    try {
+      await read('live/events', signal, silenceLimit, text => {
+        const lines = (rest + text).split('\n');
+        rest = lines.pop();
+        lines.forEach(takeLine);
+      });
+    } catch (error) { model.trouble = error instanceof RangeError ? error.message : ''; }
+    if (signal.aborted) return;
+    model.link = 'lost';
+    model.onChange();
+    await new Promise(resolve => setTimeout(resolve, retryDelay));
+  }
+}
+
+async function fetchBuilds(path) {
+  const answer = await fetch(path, {signal: AbortSignal.timeout(30e3)}), source = newSource();
+  if (answer.ok) for (const line of (await answer.text()).split('\n')) if (line) take(source, line);
+  return [...source.builds.values()];
+}
+
+// A build from the stream, else from the history; undefined while it is sought, null when nobody has it.
+export function find(ref) {
+  if (model.builds.has(ref)) return model.builds.get(ref);
+  let record = model.records.get(ref);
+  if (!record) {
+    model.records.set(ref, record = {askAt: 0});
+    if (model.records.size > recordsMax) model.records.delete(model.records.keys().next().value);
+  }
+  if (!record.build && Date.now() > record.askAt) {
+    record.askAt = Infinity;
+    fetchBuilds(`live/build?build=${encodeURIComponent(ref)}`).catch(() => []).then(([build]) => {
+      Object.assign(record, {build: build ?? null, askAt: Date.now() + 3e3});
+      model.onChange();
+    });
+  }
+  return record.build ?? model.lost.get(ref) ?? record.build;
+}
+
+const list = {ends: -1, askAt: 0};
+// Builds of the stream and of the history: those that run first, then the newest.
+export function allBuilds() {
+  if (list.ends !== model.ends && Date.now() > list.askAt) {
+    list.askAt = Infinity;
+    fetchBuilds('live/builds').then(builds => { model.newest = builds; list.ends = model.ends; }, () => {})
+      .then(() => { list.askAt = Date.now() + 30e3; model.onChange(); });
+  }
+  const builds = new Map([...model.lost.values(), ...model.newest, ...model.builds.values()].map(build => [build.ref, build]));
+  return [...builds.values()].sort((a, b) => !b.end - !a.end || (a.end ? b.end - a.end : a.start - b.start));
+}
+
+// The build for which a shared step has run: its home names it, or a build of that time has a step with its key.
+export function partner(step, build) {
+  if (step.state !== 'shared' && step.state !== 'following') return undefined;
+  if (step.with) return model.builds.get(step.with) ?? model.newest.find(other => other.ref === step.with) ?? {ref: step.with};
+  const ranIt = other => other && other.ref !== build.ref && [...other.steps.values()].some(
+    twin => twin.key === step.key && (twin.state === 'ran' || twin.state === 'running'));
+  const sameTime = model.newest.filter(other => other.start <= (step.end ?? now()) && other.end >= build.start);
+  return step.partner ??= [...model.builds.values()].find(ranIt) ?? sameTime.slice(0, recordsMax / 2).map(other => find(other.ref)).find(ranIt);
+}

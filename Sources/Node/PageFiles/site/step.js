@@ -1,0 +1,96 @@
+// One step: why it ran where it did, why it was not cached, and its output.
+
+import {took, words} from './graph.js';
+import {model, partner, read} from './model.js';
+import {badge, buildLink, duration, h, size, title} from './words.js';
+
+// Characters of a log that the page keeps; the link beside it has all.
+const logMax = 60e3;
+let log = {}, reasons = {};
+
+export function closeLog() {
+  log.stop?.abort();
+  log = {};
+}
+
+function openLog(path, id) {
+  if (log.id === id && !(Date.now() > log.retryAt)) return;
+  closeLog();
+  const own = log = {id, text: '', stop: new AbortController()};
+  read(path, own.stop.signal, 30e3, text => {
+    own.text += text;
+    if (own.text.length > logMax) Object.assign(own, {text: own.text.slice(-logMax), isCut: true});
+    own.shown = undefined;
+    model.onChange();
+  }).catch(() => { own.retryAt = Date.now() + 3e3; }).then(() => { own.isOver = true; model.onChange(); });
+}
+
+// Without the sequences that steer a terminal; of a line that was written over, the last text.
+const plain = text => text.replace(/\x1b\[[0-?]*[ -/]*[@-~]|[\0-\x08\x0b\x0c\x0e-\x1f\x7f]/g, '').split('\n')
+  .map(line => line.split('\r').findLast(Boolean) ?? '').join('\n');
+
+function whyHere(step, build) {
+  const other = partner(step, build), node = step.node ?? build.home;
+  if (step.state === 'shared' || step.state === 'following') {
+    return h('p', other ? h('a', {href: buildLink(other.ref)}, title(other)) : 'Another build', ' had asked for the same step first. It runs once for both.');
+  }
+  const settled = {
+    here: `The build's home, ${node}, had the result.`, peer: `${node} had the result. Its layers move only if something reads them.`,
+    cached: 'A later step was cached, so this one needed no node.', pending: 'It is not placed before its inputs are made.',
+  }[step.state];
+  if (settled) return h('p', settled);
+  if (!step.candidates) return h('p', step.queued && !step.node ? 'It has no node yet.' : `${node} is the build's home, which talks to the client.`);
+  const ranked = [...step.candidates].sort((a, b) => a.score - b.score), own = ranked.find(candidate => candidate.node === node);
+  const next = ranked.find(candidate => candidate !== own), lead = next && own ? next.score - own.score : 0;
+  const sentence = !next ? `${node} was the only node asked: a chain of steps stays with its layers, and a node has to be in service and fit the step.`
+    : lead >= 50 ? `${node} promised to be done ${duration(lead)} before ${next.node}.`
+    : `No node promised to be much sooner. Then the holder of the input wins, and after it the build's home.`;
+  return [h('p', sentence, step.attempts > 1 && ` It was placed ${step.attempts} times, as nodes failed.`),
+    h('table', h('tr', ['node', 'queue', 'to pull', 'done in'].map(name => h('th', name))), ranked.map(candidate => h('tr',
+      h('td', candidate === own ? h('b', `✓ ${candidate.node}`) : candidate.node), h('td', duration(candidate.delay)),
+      h('td', size(candidate.bytes)), h('td', duration(candidate.score)))))];
+}
+
+function whyNotCached(step, build) {
+  if (!build.end) return h('p.hint', 'The answer comes when the build has ended.');
+  const path = `live/why?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.id)}`;
+  // The record comes a moment after the build's end.
+  if (reasons.path !== path || Date.now() > reasons.retryAt) {
+    const own = reasons = {path, answer: reasons.path === path ? reasons.answer : undefined};
+    fetch(path).then(answer => answer.json()).catch(() => ({error: 'The node gives no answer.'})).then(answer => {
+      Object.assign(own, {answer, retryAt: answer.error ? Date.now() + 3e3 : undefined});
+      model.onChange();
+    });
+  }
+  const {answer} = reasons;
+  if (!answer?.reasons) return h('p.hint', answer ? answer.error ?? 'The history names no reason.' : 'Asking the history…');
+  return [
+    h('ul.reasons', answer.reasons.map(reason => h('li', reason.text, reason.origin && h('small', `at ${reason.origin}`)))),
+    answer.against && h('a', {href: `#c/${encodeURIComponent(answer.against)}/${encodeURIComponent(build.ref)}`}, 'Compare with that earlier build'),
+  ];
+}
+
+export function stepPanel(step, build) {
+  if (!step) {
+    closeLog();
+    return h('p.empty', 'Choose a step to see its output, why it ran where it did, and why it was not cached.');
+  }
+  const path = `live/log?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.id)}`;
+  openLog(path, `${path} ${build.start}`);
+  const facts = [
+    step.start && `${step.end ? 'took' : 'so far'} ${duration(took(step, build))}`, !step.end && step.expected && `usually ${duration(step.expected)}`,
+    step.start - step.queued >= 100 && `waited ${duration(step.start - step.queued)}`, step.pulled && `${size(step.pulled)} from other nodes`,
+    step.registry && `${size(step.registry)} from a registry`, step.wait,
+  ];
+  const hasRun = ['queued', 'running', 'ran', 'failed'].includes(step.state) && (step.kind === 'run' || step.kind === 'files');
+  log.shown ??= plain(log.text);
+  return [
+    h('div.title', badge(step.state, words(step, build)), h('a.close', {'href': buildLink(build.ref), 'aria-label': 'Close'}, '✕')),
+    h('div.inside',
+      h('code.name', step.name), h('p.hint', facts.filter(Boolean).join(' · ')), h('p.error', step.error),
+      h('div.title', h('h3', 'Output'), h('a.hint', {href: path, target: '_blank'}, log.isCut ? 'this is its end; open all' : 'as text')),
+      h('div.log', {tabindex: 0}, h('pre', log.shown || (log.retryAt ? 'No node gives the output now.' : step.end && (log.isOver || !build.end) ? 'No output.' : '…'))),
+      h('h3', 'Why here'), whyHere(step, build),
+      hasRun && [h('h3', 'Why not cached'), whyNotCached(step, build)]),
+  ];
+}

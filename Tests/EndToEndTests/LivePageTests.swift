@@ -1,0 +1,45 @@
+internal import Foundation
+internal import Testing
+
+/// The live page in Debian's Chromium, and `peerbuild top`.
+extension EndToEnd {
+    @Suite struct LivePage {
+        private static let script =
+            URL(filePath: #filePath).appending(path: "../../../Tools/Browser/watch_step.py").standardized.path
+
+        @Test func `a browser sees a step wait, run and end, and the link outlives the home`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(
+                    ["a", "b"], in: workspace, slots: 1, more: ["--http", "127.0.0.1:0", "--spare-slots", "0"])
+                let (home, other) = try (cluster["a"], cluster["b"])
+                _ = try await other.command(["cordon", "b"])
+                // One build holds the only slot, and the other one waits for it. The script ends each `sleep` when it
+                // has seen enough.
+                let mark = "9\(UInt32.random(in: 1_000_000...9_999_999))"
+                let holding = try workspace.context("FROM base\nRUN sleep \(mark)1 || true")
+                let waiting = try workspace.context("FROM base\nRUN echo '<img>' $((6*7)); sleep \(mark)2; echo end")
+                let holder = try home.startBuild(holding, base: cluster.base)
+                try await eventually("the first step runs") {
+                    try await other.command(["top"]).output.contains("steps running 1, waiting 0")
+                }
+                let build = try home.startBuild(waiting, base: cluster.base)
+                try await eventually("the second step waits", state: { build.errors }) {
+                    try await other.command(["top"]).output.contains("a slot   [2/2] RUN echo")
+                }
+                let link = try #require(build.errors.split(separator: "\n").first { $0.hasPrefix("#1 [live] ") })
+                let browser = try workspace.start(["python3", "-B", Self.script, String(link.dropFirst(10)), mark])
+                try await eventually("the browser has seen it", within: 120, state: { browser.output }) {
+                    browser.output.contains("recorded") || !browser.isRunning
+                }
+                let statuses = try await [holder.end().status, build.end().status]
+                try await eventually("the other node has copies of both records") {
+                    try FileManager.default.contentsOfDirectory(atPath: other.root + "/history/builds")
+                        .count { !$0.contains(".") } >= 2
+                }
+                try await home.crash()
+                let result = try await browser.end(within: 120)
+                #expect(result.status == 0 && statuses == [0, 0], "\(result.output)\(result.errors)")
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+"""Drives Debian's headless Chromium by the DevTools protocol, over a pipe."""
+
+import base64
+import fcntl
+import json
+import os
+import select
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+
+# Seconds for one answer, and for one condition: a loaded machine is slow.
+PATIENCE = 90
+
+
+class Browser:
+    """One tab. `faults` are the page's exceptions, and the things that its content security policy has refused."""
+
+    def __init__(self):
+        self.directory = tempfile.mkdtemp(prefix="peerbuild-browser-")
+        theirs_in, self.writer = os.pipe()
+        self.reader, theirs_out = os.pipe()
+
+        def give_pipes():
+            for number, pipe in enumerate([fcntl.fcntl(end, fcntl.F_DUPFD, 10) for end in (theirs_in, theirs_out)], 3):
+                os.dup2(pipe, number)
+
+        # The sandbox does not work for root. No name resolves, so that the browser talks to loopback only.
+        self.process = subprocess.Popen(
+            ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--no-first-run",
+             "--disable-background-networking", "--disable-component-update", "--disable-dev-shm-usage", "--no-proxy-server",
+             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--hide-scrollbars",
+             f"--user-data-dir={self.directory}", "about:blank"],
+            preexec_fn=give_pipes, close_fds=False, start_new_session=True, stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env={**os.environ, "HOME": self.directory})
+        os.close(theirs_in)
+        os.close(theirs_out)
+        self.unread, self.count, self.session, self.faults, self.traced = bytearray(), 0, None, [], []
+
+    def __enter__(self):
+        target = self.call("Target.createTarget", url="about:blank")["targetId"]
+        self.session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+        self.call("Runtime.enable")
+        self.call("Log.enable")
+        self.look(1400, 900, "light")
+        return self
+
+    def __exit__(self, kind, *_):
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+        shutil.rmtree(self.directory, ignore_errors=True)
+        if self.faults:
+            raise SystemExit(f"the page has faults: {self.faults[:3]}")
+
+    def receive(self):
+        while b"\0" not in self.unread:
+            piece = select.select([self.reader], [], [], PATIENCE)[0] and os.read(self.reader, 1 << 20)
+            if not piece:
+                raise SystemExit("Chromium has ended, or says nothing")
+            self.unread += piece
+        text, _, self.unread = self.unread.partition(b"\0")
+        message = json.loads(text)
+        method, details = message.get("method"), message.get("params")
+        if method == "Runtime.exceptionThrown":
+            self.faults.append(details["exceptionDetails"].get("exception", {}).get("description"))
+        elif method == "Log.entryAdded" and details["entry"]["source"] == "security":
+            self.faults.append(details["entry"]["text"])
+        elif method == "Tracing.dataCollected":
+            self.traced += details["value"]
+        return message
+
+    def call(self, method, **parameters):
+        self.count += 1
+        request = {"id": self.count, "method": method, "params": parameters}
+        if self.session:
+            request["sessionId"] = self.session
+        os.write(self.writer, json.dumps(request).encode() + b"\0")
+        while (message := self.receive()).get("id") != self.count:
+            pass
+        if "error" in message:
+            raise RuntimeError(f"{method}: {message['error']}")
+        return message["result"]
+
+    def open(self, url):
+        """Loads the page anew."""
+        self.call("Page.navigate", url="about:blank")
+        self.call("Page.navigate", url=url)
+
+    def value(self, expression):
+        """The value of JavaScript; None when it throws, or the page is just loading."""
+        try:
+            answer = self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
+        except RuntimeError:
+            return None
+        return None if "exceptionDetails" in answer else answer["result"].get("value")
+
+    def until(self, condition, what):
+        deadline = time.monotonic() + PATIENCE
+        while not (value := condition()):
+            if time.monotonic() > deadline or self.faults:
+                raise SystemExit(f"the page never had {what}:\n{self.value('document.body.innerText')}")
+            time.sleep(0.05)
+        return value
+
+    @staticmethod
+    def element(selector, text):
+        return (f"[...document.querySelectorAll({json.dumps(selector)})]"
+                f".find(e => e.checkVisibility() && e.textContent.includes({json.dumps(text)}))")
+
+    def see(self, selector, text=""):
+        """Waits for a visible element with that text."""
+        self.until(lambda: self.value(f"Boolean({self.element(selector, text)})"), f"{selector} with {text!r}")
+
+    def click(self, selector, text=""):
+        self.until(lambda: self.value(f"({self.element(selector, text)}.click(), true)"), f"{selector} with {text!r}")
+
+    def look(self, width, height, scheme):
+        self.width = width
+        self.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600)
+        self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+
+    def screenshot(self, path):
+        if self.value("document.documentElement.scrollWidth") > self.width:
+            self.faults.append(f"{path}: the page is wider than its screen")
+        with open(path, "wb") as file:
+            file.write(base64.b64decode(self.call("Page.captureScreenshot")["data"]))
+
+    def trace(self, seconds):
+        """The events of a trace of the next seconds."""
+        self.traced = []
+        self.call("Tracing.start", traceConfig={"includedCategories": ["devtools.timeline", "toplevel", "__metadata"]})
+        time.sleep(seconds)
+        self.call("Tracing.end")
+        while self.receive().get("method") != "Tracing.tracingComplete":
+            pass
+        return self.traced
