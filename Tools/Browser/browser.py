@@ -130,7 +130,7 @@ class Browser:
     def trace(self, seconds):
         """The events of a trace of the next seconds."""
         self.traced = []
-        self.call("Tracing.start", traceConfig={"includedCategories": ["devtools.timeline", "toplevel", "__metadata"]})
+        self.call("Tracing.start", traceConfig={"includedCategories": ["devtools.timeline", "v8.execute", "toplevel"]})
         time.sleep(seconds)
         self.call("Tracing.end")
         while self.receive().get("method") != "Tracing.tracingComplete":

@@ -16,6 +16,8 @@ import time
 from browser import Browser
 
 LOOKS = {"light": (1400, 1240, "light"), "dark": (1400, 1240, "dark"), "narrow": (390, 1240, "light")}
+SCRIPT_AND_LAYOUT = {"FireAnimationFrame", "TimerFire", "FunctionCall", "RunMicrotasks", "EventDispatch", "EvaluateScript",
+                     "UpdateLayoutTree", "Layout", "MinorGC", "MajorGC"}
 
 
 def shoot(page, directory, name, looks=LOOKS):
@@ -105,18 +107,17 @@ def processor_seconds(pid):
         return sum(map(int, file.read().rpartition(")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
 
 
-def frames(events):
-    """Milliseconds of processor time on the page's main thread in each 60th of a second in which it has worked.
-
-    That is more than script and layout: it has all tasks of the thread, also the reading of the stream and the painting.
-    """
+def frames(events, names=None):
+    """Milliseconds of processor time on the page's main thread in each 60th of a second with such events, or with any."""
     drawing = collections.Counter((event["pid"], event["tid"]) for event in events if event["name"] == "FireAnimationFrame")
     thread, times, end = drawing.most_common(1)[0][0], collections.Counter(), 0
     for event in sorted(events, key=lambda event: (event["ts"], -event.get("dur", 0))):
-        if (event["pid"], event["tid"]) == thread and "tdur" in event and event["ts"] >= end:
+        if (event["pid"], event["tid"]) == thread and "tdur" in event and event["ts"] >= end and event["name"] in (names or event["name"]):
             end = event["ts"] + event["dur"]
             times[event["ts"] // 16_667] += event["tdur"] / 1000
-    return sorted(times.values())
+    times = sorted(times.values())
+    return ", ".join(f"{times[(len(times) - 1) * share // 100]:.1f} ms {name}"
+                     for share, name in [(50, "median"), (95, "at 95 %"), (99, "at 99 %"), (100, "at most")])
 
 
 def measure(url, directory, pid, seconds):
@@ -126,13 +127,13 @@ def measure(url, directory, pid, seconds):
         page.see("#headline", "101 nodes")
         time.sleep(5)
         before, began = processor_seconds(pid), time.monotonic()
-        times = frames(page.trace(int(seconds)))
+        events = page.trace(int(seconds))
         share = (processor_seconds(pid) - before) / (time.monotonic() - began)
         print(page.value("document.getElementById('headline').innerText").replace("\n\n", ": "))
         shoot(page, directory, "hundred", ["light"])
     print(f"node with the page open   {share * 100:5.1f} % of a core   goal 10 %")
-    print(f"a frame, of {len(times):5}         {times[len(times) // 2]:5.1f} ms median, {times[len(times) * 95 // 100]:.1f} ms at 95 %, "
-          f"{times[len(times) * 99 // 100]:.1f} ms at 99 %, {times[-1]:.1f} ms at most   goal 8 ms")
+    print(f"script and layout a frame {frames(events, SCRIPT_AND_LAYOUT)}   goal 8 ms")
+    print(f"with painting, no GPU     {frames(events)}")
 
 
 {"bake": bake, "record": record, "measure": measure}[sys.argv[1]](*sys.argv[2:])

@@ -19,7 +19,8 @@ struct TopCommand: AsyncParsableCommand {
 
     func run() async throws {
         let isLive = !once && isatty(STDOUT_FILENO) == 1
-        let (picture, start) = (Mutex(TopPicture()), ContinuousClock.now)
+        let picture = Mutex(TopPicture())
+        let start = ContinuousClock.now
         try await node.withNode { connection in
             try await connection.watch { lines in
                 picture.withLock { picture in

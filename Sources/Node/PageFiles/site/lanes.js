@@ -10,6 +10,8 @@ const axis = 26, thin = 7, padding = 7, heightMax = 560, arrowsMax = 24;
 const overlap = 1500;
 const usualHint = 'A box is a step in a slot, a thin line is work on files and images, an arrow is layers that move.';
 
+const spanMax = 600e3, busySpanMax = () => Math.max(30e3, width * 60);
+
 export const view = {span: 0}; // milliseconds; 0 follows the work
 let lanes = [], arrows = [], hits = [], rows = new Map(), colours = {}, width = 0, height = 0, top = 0;
 let earliest = 0, span = 0, slot = 26;
@@ -28,12 +30,16 @@ export function readColours() {
 // Puts steps into rows; a step keeps its row while that is free.
 export function arrange() {
   const byName = new Map(), byID = new Map(), seen = new Map(), before = rows;
-  lanes = model.members.filter(member => member.state !== 'left').map(member => ({member, boxes: [], others: [], running: 0, queued: 0}));
-  for (const lane of lanes) { byName.set(lane.member.name, lane); byID.set(lane.member.id, lane); }
+  const fresh = model.members.filter(member => member.state !== 'left').map(member => ({member, boxes: [], others: [], running: 0, queued: 0}));
+  for (const lane of fresh) { byName.set(lane.member.name, lane); byID.set(lane.member.id, lane); }
   earliest = now();
+  const oldest = earliest - Math.max(view.span, isMoving() ? busySpanMax() : spanMax) - 5e3;
+  lanes = fresh;
   for (const build of model.builds.values()) {
     earliest = Math.min(earliest, build.start);
+    if (build.end < oldest) continue;
     for (const step of build.steps.values()) {
+      if (step.state === 'pending' || step.end < oldest) continue;
       const lane = byName.get(step.node ?? build.home), isOthers = step.state === 'following' || step.state === 'shared';
       if (lane && step.state === 'queued' && step.node) lane.queued++;
       if (!lane || !step.start || (isOthers && !step.with) || (step.kind === 'run' && !step.queued)) continue;
@@ -42,7 +48,7 @@ export function arrange() {
         continue;
       }
       // Builds of one home share a run; it is drawn for the first one, unless that has left.
-      const id = `${step.key}/${step.start}`, twin = seen.get(id);
+      const id = step.run ??= `${step.key}/${step.start}`, twin = seen.get(id);
       if (!twin) lane.boxes.push(seen.set(id, {id, step, build}).get(id));
       else if (twin.step.state === 'cancelled' || (!isOthers && step.state !== 'cancelled')) Object.assign(twin, {step, build});
     }
@@ -69,7 +75,7 @@ export function arrange() {
   arrows = [];
   for (const [id, source] of model.sources) {
     for (const pull of source.pulls.values()) {
-      if (byID.has(id) && byID.has(pull.from)) arrows.push({pull, from: byID.get(pull.from), to: byID.get(id)});
+      if (pull.end >= oldest && byID.has(id) && byID.has(pull.from)) arrows.push({pull, from: byID.get(pull.from), to: byID.get(id)});
     }
   }
   arrows.sort((a, b) => b.pull.bytes - a.pull.bytes);
@@ -77,6 +83,8 @@ export function arrange() {
   height = Math.min(y, heightMax);
 }
 
+// Milliseconds in which the lanes move by a pixel.
+export const pixelTime = () => span / Math.max(1, width);
 export const isMoving = () => lanes.some(lane => lane.running);
 
 export function draw() {
@@ -86,8 +94,7 @@ export function draw() {
     Object.assign(canvas, {width: Math.round(width * scale), height: Math.round(height * scale)});
     Object.assign(canvas.style, {width: `${width}px`, height: `${height}px`});
   }
-  const busyMax = isMoving() ? Math.max(30e3, width * 60) : 600e3;
-  const wanted = view.span || Math.min(busyMax, Math.max(15e3, (time - earliest) * 1.04));
+  const wanted = view.span || Math.min(isMoving() ? busySpanMax() : spanMax, Math.max(15e3, (time - earliest) * 1.04));
   span = Math.abs(wanted - span) < span / 50 || !isMoving() || !span ? wanted : span + (wanted - span) / 4;
   const x = moment => right - (time - moment) / span * (right - left);
   const inSight = lane => lane.y + lane.height > top + axis && lane.y < top + height;
@@ -204,7 +211,7 @@ function drawAxis(x, left, right, time) {
   for (let ago = 0; ago * 1e3 <= span; ago += step) {
     const place = Math.round(x(time - ago * 1e3));
     pen.fillRect(place, top + axis - 6, 1, 6);
-    pen.fillText(ago ? `−${ago % 60 ? `${ago} s` : `${ago / 60} min`}` : 'now', place + 8, top + 11);
+    pen.fillText(ago ? `−${step % 60 ? `${ago} s` : `${ago / 60} min`}` : 'now', place + 8, top + 11);
   }
 }
 

@@ -9,7 +9,7 @@ import {closeLog, stepPanel} from './step.js';
 import {h, show, title} from './words.js';
 
 // Milliseconds between two rounds of all parts: at least, and at most; between two pictures of lanes that move.
-const roundMin = 200, roundMax = 1000, lanesPeriod = 40;
+const roundMin = 250, roundMax = 1000, lanesPeriod = 40;
 const element = id => document.getElementById(id);
 const part = (id, describe) => () => show(element(id), describe());
 let route = [], parts = [], todo = [], isChanged = true, roundAt = 0, drawnAt = 0, timer, frame, stream;
@@ -66,7 +66,7 @@ function tick() {
   // Before the work: a part that fails does not end the page.
   if (todo.length) frame = requestAnimationFrame(tick);
   else timer = setTimeout(() => { frame = requestAnimationFrame(tick); }, moves ? lanesPeriod / 2 : roundMin / 2);
-  if (moves && time - drawnAt >= (todo.length ? 2 : 1) * lanesPeriod) {
+  if (moves && time - drawnAt >= Math.max(lanes.pixelTime(), (todo.length ? 2 : 1) * lanesPeriod)) {
     drawnAt = time;
     lanes.draw();
   } else todo.shift()?.();
