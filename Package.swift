@@ -91,6 +91,7 @@ let package = Package(
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("DockerfileFrontend", ["LLB", "OCI", "PathPatterns"]),
+        target("StepInputs", ["LLB", "OCI", "Transfer", protobuf]),
         target("Provenance", ["LLB", "OCI", protobuf]),
 
         // Adapters: one foreign thing each.
@@ -153,7 +154,7 @@ let package = Package(
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
                 "Git", "Gossip", "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
@@ -163,10 +164,12 @@ let package = Package(
                 "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire", "Worker", logging,
                 protobuf,
             ]),
+        target("Why", in: "Sources/BuildKit", ["ClientProtocol", "OCI", "Ports", "StepInputs", protobuf]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
                 "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
+                "StepInputs", "Why",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
@@ -227,6 +230,7 @@ let package = Package(
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
+        tests("StepInputsTests", ["LLB", "OCI", "StepInputs", "Transfer", protobuf]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("TasksTests", ["Tasks"]),
         tests("FilesTests", ["Files"]),

@@ -48,11 +48,15 @@ package protocol BuildHandle: AnyObject, Sendable {
     var exportResponses: [Int: [String: String]] { get }
     /// The provenance of each platform's tree, for the build's record; keyed by platform id, empty for a single tree.
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
+    /// What counted for the keys of its steps, once, after its end; nil when that is nothing or too much.
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }
 
 extension BuildHandle {
     /// None, for builds whose steps nobody noted.
     package func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
+    /// None, for the same.
+    package func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
 }
 
 /// An in-toto predicate that a build's record refers to.

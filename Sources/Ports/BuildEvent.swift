@@ -21,6 +21,8 @@ package struct VertexProgress: Sendable, Hashable {
     /// Empty unless it failed.
     package var error: String
     package var progressGroup: Pb_ProgressGroup?
+    /// The node that runs it; empty until it is placed, and when the cluster has one node.
+    package var node = ""
 
     package init(digest: Digest, inputs: [Digest], name: String) {
         self.digest = digest

@@ -93,7 +93,7 @@ extension MergedTree {
     }
 
     /// The digest of what the filter selects in a directory; nil when that is nothing.
-    private static func filteredDigest(of directory: Node, at path: String, _ filter: CopyFilter) -> Digest? {
+    static func filteredDigest(of directory: Node, at path: String, _ filter: CopyFilter) -> Digest? {
         var hasher = header(of: directory)
         var hasContent = false
         for child in directory.children {

@@ -36,6 +36,8 @@ final class Build: BuildHandle {
     private let isOver = Mutex(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
     private let provenance = Mutex<[String: RecordedStatement]>([:])
+    /// Made at the end, for the build's record.
+    private let inputs = Mutex<InputRecording?>(nil)
     /// Caches that a client may name, one definition after the other.
     private static let cachesMax = 256
     /// Longest wait for a provenance that only the build's record needs.
@@ -399,12 +401,20 @@ final class Build: BuildHandle {
         guard isFirst else { return }
         await containers.end()
         failures.end()
+        if !request.isInternal {
+            let recording = await InputRecording(of: self)
+            inputs.withLock { $0 = recording }
+        }
         await node.solver.end(request.reference)
         node.madeInputs.forget(request.reference)
         blobs.end()
         progress.closeOpenVertices()
         progress.log.end()
         await onEnd(self)
+    }
+
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
+        inputs.withLock { $0.take() }?.recorded(masks)
     }
 
     func events() -> AsyncStream<BuildEvent> { progress.log.events() }

@@ -4,6 +4,7 @@ internal import LLB
 internal import OCI
 internal import Ports
 internal import Solver
+internal import StepInputs
 internal import Synchronization
 
 /// The state of a build's vertices as clients and reports see it.
@@ -91,6 +92,15 @@ final class BuildProgress: Sendable {
         }
     }
 
+    /// Shows which node runs a vertex.
+    func place(_ digest: Digest, on node: String) {
+        change(digest) {
+            guard $0.node != node else { return false }
+            $0.node = node
+            return true
+        }
+    }
+
     /// Ends what is still running, as after a cancellation.
     func closeOpenVertices() {
         let open = state.withLock { state in
@@ -123,6 +133,18 @@ final class BuildProgress: Sendable {
 
     func report(_ vertex: BuildReport.Vertex, for digest: Digest) {
         state.withLock { $0.reports[digest] = vertex }
+    }
+
+    /// What became of a vertex, and at which node.
+    func outcome(of digest: Digest) -> (StepRecord.Outcome, String) {
+        let (vertex, report) = state.withLock { ($0.vertices[digest], $0.reports[digest]) }
+        let node = report?.node ?? ""
+        guard let vertex, vertex.completed != nil, !vertex.error.hasSuffix("context canceled") else {
+            return (.unfinished, node)
+        }
+        guard vertex.error.isEmpty else { return (.failed, node) }
+        guard !vertex.isCached else { return (.cached, node) }
+        return (report?.outcome == .loaded ? .read : report?.outcome == .merged ? .shared : .ran, node)
     }
 
     func addExport(_ moved: MovedBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }

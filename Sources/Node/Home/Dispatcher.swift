@@ -152,6 +152,7 @@ struct Dispatcher: Sendable {
     }
 
     private func report(_ decision: PlacementDecision, of work: Work) {
+        if !dialer.livePeers.isEmpty { work.feed.place(on: dialer.name(of: decision.node)) }
         work.feed.changeReport { report in
             report.node = dialer.name(of: decision.node)
             report.attempts = work.assignment.excluded.count + 1
@@ -217,6 +218,7 @@ struct Dispatcher: Sendable {
                 $0.moved = moved
             }
             let holder = record.result.holders.first ?? node
+            if merged, holder != node { work.feed.place(on: dialer.name(of: holder)) }
             return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }

@@ -15,6 +15,8 @@ final class VertexFeed: Sendable {
         /// They relay nothing back: no circle of locks.
         var relays: [VertexFeed] = []
         var started: Int64?
+        /// The node that clients are told of; empty for none.
+        var node = ""
         /// The latest word on each thing inside the vertex.
         var statuses: [StatusProgress] = []
         /// Bounded by what a step's output may be.
@@ -38,6 +40,7 @@ final class VertexFeed: Sendable {
         state.withLock { state in
             guard !state.builds.contains(where: { $0 === build }) else { return }
             state.builds.append(build)
+            build.place(digest, on: state.node)
             if let started = state.started { build.begin(digest, at: started) }
             for status in state.statuses { build.log.append(.status(status)) }
             for log in state.logs { build.log.append(.log(log)) }
@@ -55,6 +58,7 @@ final class VertexFeed: Sendable {
     func relay(to other: VertexFeed) {
         state.withLock { state in
             state.relays.append(other)
+            other.place(on: state.node)
             if state.started != nil { other.begin() }
             for status in state.statuses {
                 other.status(
@@ -67,6 +71,15 @@ final class VertexFeed: Sendable {
 
     func leave(_ build: BuildProgress) {
         state.withLock { state in state.builds.removeAll { $0 === build } }
+    }
+
+    /// Shows which node runs the vertex.
+    func place(on node: String) {
+        state.withLock { state in
+            state.node = node
+            for build in state.builds { build.place(digest, on: node) }
+            for relay in state.relays { relay.place(on: node) }
+        }
     }
 
     func begin() {

@@ -47,7 +47,10 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                     ? "this node has not built anything yet"
                     : "build \(request.ref) is not known to this node; ask the node that it was submitted to")
         }
+        let members = await cluster.members()
         return .with { response in
+            response.homeSlots = UInt32(clamping: members.first(where: \.isSelf)?.slots ?? 0)
+            response.nodes = UInt32(clamping: members.count { $0.state == "alive" || $0.state == "suspect" })
             response.ref = report.reference
             response.home = report.home
             response.vertices = report.vertices.map { Self.message($0, of: report) }

@@ -85,6 +85,7 @@ final class HistoryRecording: Sendable {
         let status = error.map { RecordedError.status(of: $0) }
         await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
         if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
+        await part("the inputs of its steps", &draft) { try self.addInputs(to: &$0) }
         await part("its image", &draft) { try await self.addImages(to: &$0) }
         if let result { await part("its provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
         do {
@@ -172,6 +173,16 @@ final class HistoryRecording: Sendable {
         draft.record.error = status
         // They are in the blob.
         draft.record.error.details = []
+    }
+
+    private func addInputs(to draft: inout Draft) throws {
+        let masks = RecordedInputs.Masks(
+            isSecret: { RecordedAttributes.isSecret($0) }, withoutLogins: { RecordedAttributes.withoutLogins($0) })
+        guard let inputs = build.recordInputs(masks) else { return }
+        let blob = try write(inputs.bytes)
+        draft.add(blob)
+        draft.record.exporterResponse[RecordedInputs.key] =
+            ([blob.digest.description] + inputs.likeness).joined(separator: " ")
     }
 
     /// Each exporter that made an image says which.

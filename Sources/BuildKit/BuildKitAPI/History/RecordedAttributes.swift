@@ -7,7 +7,7 @@ internal import Ports
 /// Records outlive their builds, and everybody who may build sees them.
 enum RecordedAttributes {
     /// What stands in place of a secret.
-    static let mask = "xxxxx"
+    static let mask = RecordedInputs.mask
     private static let secretWords = ["secret", "token", "passw", "credential", "access_key", "accesskey"]
 
     static func withoutSecrets(_ attributes: [String: String]) -> [String: String] {
@@ -24,7 +24,7 @@ enum RecordedAttributes {
         return kept
     }
 
-    private static func isSecret(_ name: String) -> Bool {
+    static func isSecret(_ name: String) -> Bool {
         let name = name.lowercased()
         return secretWords.contains { name.contains($0) }
     }

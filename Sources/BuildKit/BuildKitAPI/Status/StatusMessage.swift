@@ -10,7 +10,8 @@ enum StatusMessage {
         .with {
             $0.digest = vertex.digest.description
             $0.inputs = vertex.inputs.map(\.description)
-            $0.name = vertex.name
+            // BuildKit has no field for it, and every client shows the name.
+            $0.name = vertex.node.isEmpty ? vertex.name : "\(vertex.name) @\(vertex.node)"
             $0.cached = vertex.isCached
             if let started = vertex.started { $0.started = timestamp(started) }
             if let completed = vertex.completed { $0.completed = timestamp(completed) }

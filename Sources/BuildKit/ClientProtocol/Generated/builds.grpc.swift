@@ -48,10 +48,24 @@ package enum Peerbuild_V1_Builds: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "Why" metadata.
+        package enum Why: Sendable {
+            /// Request type for "Why".
+            package typealias Input = Peerbuild_V1_WhyRequest
+            /// Response type for "Why".
+            package typealias Output = Peerbuild_V1_WhyResponse
+            /// Descriptor for "Why".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Why",
+                type: .unary
+            )
+        }
         /// Descriptors for all methods in the "peerbuild.v1.Builds" service.
         package static let descriptors: [GRPCCore.MethodDescriptor] = [
             Attach.descriptor,
-            Cancel.descriptor
+            Cancel.descriptor,
+            Why.descriptor
         ]
     }
 }
@@ -113,6 +127,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_CancelRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_CancelResponse>
+
+        /// Handle the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_WhyRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WhyResponse` messages.
+        func why(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhyRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse>
     }
 
     /// Service protocol for the "peerbuild.v1.Builds" service.
@@ -158,6 +190,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.ServerRequest<Peerbuild_V1_CancelRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_CancelResponse>
+
+        /// Handle the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_WhyResponse` message.
+        func why(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_WhyRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>
     }
 
     /// Simple service protocol for the "peerbuild.v1.Builds" service.
@@ -202,6 +252,24 @@ extension Peerbuild_V1_Builds {
             request: Peerbuild_V1_CancelRequest,
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_CancelResponse
+
+        /// Handle the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_WhyRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_WhyResponse` to respond with.
+        func why(
+            request: Peerbuild_V1_WhyRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_WhyResponse
     }
 }
 
@@ -231,6 +299,17 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
                 )
             }
         )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Why.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhyRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhyResponse>(),
+            handler: { request, context in
+                try await self.why(
+                    request: request,
+                    context: context
+                )
+            }
+        )
     }
 }
 
@@ -253,6 +332,17 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_CancelResponse> {
         let response = try await self.cancel(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func why(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhyRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse> {
+        let response = try await self.why(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -286,6 +376,19 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_CancelResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_CancelResponse>(
             message: try await self.cancel(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func why(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_WhyRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>(
+            message: try await self.why(
                 request: request.message,
                 context: context
             ),
@@ -347,6 +450,29 @@ extension Peerbuild_V1_Builds {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_CancelResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_CancelResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WhyRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WhyResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func why<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WhyRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhyResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
     }
 
@@ -431,6 +557,40 @@ extension Peerbuild_V1_Builds {
                 onResponse: handleResponse
             )
         }
+
+        /// Call the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WhyRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WhyResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func why<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WhyRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhyResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Why.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
     }
 }
 
@@ -488,6 +648,35 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_CancelRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_CancelResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Why" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Tells why steps of a build that has ended were not cached.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func why<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.why(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhyRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhyResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -555,6 +744,39 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             metadata: metadata
         )
         return try await self.cancel(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Why" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Tells why steps of a build that has ended were not cached.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func why<Result>(
+        _ message: Peerbuild_V1_WhyRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.why(
             request: request,
             options: options,
             onResponse: handleResponse

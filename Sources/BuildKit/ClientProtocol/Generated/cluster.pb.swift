@@ -531,6 +531,11 @@ package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
 
   package var bytesServed: Dictionary<String,UInt64> = [:]
 
+  /// Steps that the home node runs at once, and the live nodes of its cluster.
+  package var homeSlots: UInt32 = 0
+
+  package var nodes: UInt32 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1640,7 +1645,7 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
 
 nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExplainResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}home\0\u{1}vertices\0\u{3}bytes_pulled\0\u{1}executed\0\u{1}cached\0\u{4}6bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}home\0\u{1}vertices\0\u{3}bytes_pulled\0\u{1}executed\0\u{1}cached\0\u{4}6bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0\u{4}K\u{1}home_slots\0\u{1}nodes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1660,6 +1665,8 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
       case 63: try { try decoder.decodeSingularUInt64Field(value: &self.registryBytes) }()
       case 64: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPrefetched) }()
       case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &self.bytesServed) }()
+      case 140: try { try decoder.decodeSingularUInt32Field(value: &self.homeSlots) }()
+      case 141: try { try decoder.decodeSingularUInt32Field(value: &self.nodes) }()
       default: break
       }
     }
@@ -1702,6 +1709,12 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
     if !self.bytesServed.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: self.bytesServed, fieldNumber: 65)
     }
+    if self.homeSlots != 0 {
+      try visitor.visitSingularUInt32Field(value: self.homeSlots, fieldNumber: 140)
+    }
+    if self.nodes != 0 {
+      try visitor.visitSingularUInt32Field(value: self.nodes, fieldNumber: 141)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1718,6 +1731,8 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
     if lhs.registryBytes != rhs.registryBytes {return false}
     if lhs.bytesPrefetched != rhs.bytesPrefetched {return false}
     if lhs.bytesServed != rhs.bytesServed {return false}
+    if lhs.homeSlots != rhs.homeSlots {return false}
+    if lhs.nodes != rhs.nodes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

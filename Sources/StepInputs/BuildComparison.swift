@@ -1,0 +1,195 @@
+internal import Transfer
+
+/// A build beside earlier ones: tells for each of its steps why the cache did not have it.
+package struct BuildComparison: Sendable {
+    /// Reasons that are named for one step.
+    package static let reasonsMax = 20
+
+    /// A build as its record has it.
+    package struct Build: Sendable {
+        package let reference: String
+        package let inputs: BuildInputs
+        /// Build arguments by name; an empty text is a value, nil one that is not to be shown.
+        let arguments: [String: String?]
+
+        /// `arguments` has nil for a value that is secret.
+        package init(reference: String, inputs: BuildInputs, arguments: [String: String?]) {
+            self.reference = reference
+            self.inputs = inputs
+            self.arguments = arguments
+        }
+    }
+
+    private let build: Build
+    private let earlier: [(build: Build, counterparts: [Int?])]
+
+    /// `earlier` has the build first that serves best.
+    package init(_ build: Build, earlier: [Build]) {
+        self.build = build
+        self.earlier = earlier.map { ($0, StepMatching.counterparts(of: build.inputs.steps, in: $0.inputs.steps)) }
+    }
+
+    /// The reasons of the step at a place, and the build that they are measured against; none for a step that did not run.
+    package func reasons(ofStep index: Int) -> (against: String?, reasons: [Reason]) {
+        let step = build.inputs.steps[index]
+        guard step.outcome != .cached, step.outcome != .read else { return (nil, []) }
+        guard !step.ignoresCache else {
+            return (nil, [Reason(.noCache, "", "the build asked for that with --no-cache or --no-cache-filter")])
+        }
+        for (other, _) in earlier where !step.key.isEmpty {
+            guard let same = other.inputs.steps.first(where: { $0.key == step.key && $0.outcome.hasResult }) else {
+                continue
+            }
+            guard step.outcome != .unfinished else { return (other.reference, []) }
+            let holder = same.node.isEmpty ? "its node" : "node \(same.node)"
+            let text = "nothing changed, but no node had its result: it was collected or pruned, or \(holder) is away"
+            return (other.reference, [Reason(.collected, "", text)])
+        }
+        for (other, counterparts) in earlier {
+            guard let old = counterparts[index] else { continue }
+            var walk = Walk(new: build, old: other, counterparts: counterparts)
+            return (other.reference, walk.reasons(of: index, against: old))
+        }
+        let text =
+            earlier.isEmpty ? "the history has no earlier build like this one" : "the step is new in this build"
+        return (earlier.first?.build.reference, [Reason(.neverBuilt, "", text)])
+    }
+}
+
+/// Goes up from a step through all inputs that differ, to the first changes.
+private struct Walk {
+    private typealias Pair = (new: Int, old: Int)
+
+    let new: BuildComparison.Build
+    let old: BuildComparison.Build
+    let counterparts: [Int?]
+    private var found: [(step: Int, reason: Reason)] = []
+    private var open: [Pair] = []
+    /// Inputs that were made differently, of which nobody knows whether the step reads other files there.
+    private var doubtful: [Pair] = []
+
+    init(new: BuildComparison.Build, old: BuildComparison.Build, counterparts: [Int?]) {
+        self.new = new
+        self.old = old
+        self.counterparts = counterparts
+    }
+
+    mutating func reasons(of index: Int, against other: Int) -> [Reason] {
+        open = [(index, other)]
+        var seen: Set<Int> = []
+        while let pair = open.popLast() ?? (found.isEmpty ? doubtful.popLast() : nil) {
+            if seen.insert(pair.new).inserted { compare(pair, isAsked: pair.new == index) }
+        }
+        // A variable that has changed has done so in all later steps: the first one is named.
+        var told: Set<String> = []
+        let reasons = found.sorted { $0.step < $1.step }.compactMap { step, reason -> Reason? in
+            guard told.insert(reason.kind == .command ? "\(step)" : reason.text).inserted else { return nil }
+            var reason = reason
+            if step != index { reason.origin = new.inputs.steps[step].name }
+            return reason
+        }
+        guard !reasons.isEmpty else { return [Self.unchanged(old.inputs.steps[other].outcome)] }
+        let rest = reasons.count - BuildComparison.reasonsMax
+        return reasons.prefix(BuildComparison.reasonsMax) + (rest > 0 ? [Reason(.more, "", "and \(rest) more")] : [])
+    }
+
+    private static func unchanged(_ outcome: StepRecord.Outcome) -> Reason {
+        switch outcome {
+        case .failed: Reason(.neverBuilt, "", "nothing changed, but the step failed in the earlier build")
+        case .unfinished: Reason(.neverBuilt, "", "nothing changed, but the earlier build ended before this step did")
+        default: Reason(.option, "", "its cache key changed, though nothing did that the records of builds have")
+        }
+    }
+
+    private mutating func compare(_ pair: Pair, isAsked: Bool) {
+        let (step, before) = (new.inputs.steps[pair.new], old.inputs.steps[pair.old])
+        var own = changedFacts(step, before)
+        if !step.key.isEmpty, step.key == before.key {
+            if !isAsked { own = [Reason(.step, step.name, "it ran again and made other files")] }
+            return found += own.map { (pair.new, $0) }
+        }
+        if own.isEmpty, step.inputs.count == before.inputs.count, step.operation != before.operation {
+            own = [Reason(.option, "", "an option of the step, or the order of its variables, changed")]
+        }
+        if own.isEmpty, step.operation.isEmpty, !step.key.isEmpty, !before.key.isEmpty {
+            own = [Reason(step.kind == "image" ? .image : .source, step.name, "its content changed")]
+        }
+        found += own.map { (pair.new, $0) }
+        for input in step.inputs {
+            guard let other = before.inputs.first(where: { $0.role == input.role }) else {
+                if input.role == "base" { replaced(nil, by: input.step, in: pair.new) }
+                continue
+            }
+            compare(input, other, of: pair.new)
+        }
+        if !step.inputs.contains(where: { $0.role == "base" }), before.inputs.contains(where: { $0.role == "base" }) {
+            found.append((pair.new, Reason(.step, "", "it begins with an empty file system now")))
+        }
+    }
+
+    private mutating func compare(_ input: StepRecord.Input, _ other: StepRecord.Input, of index: Int) {
+        let (maker, before) = (new.inputs.steps[input.step], old.inputs.steps[other.step])
+        if let listing = input.listing, let earlier = other.listing {
+            let changes = new.inputs.listings[listing].changes(since: old.inputs.listings[earlier])
+            // Other paths are other files: the change of the instruction says it all.
+            if !found.contains(where: { $0.step == index && $0.reason.subject == "the source" }) {
+                found += changes.map { (index, Reason(.file, $0.path, "\($0.path) \($0.text)")) }
+            }
+            if input.isContent || !changes.isEmpty { return }
+        }
+        let isKnown = !input.content.isEmpty && !other.content.isEmpty
+        guard isKnown ? input.content != other.content : maker.key.isEmpty || maker.key != before.key else { return }
+        guard counterparts[input.step] == other.step || maker.inputs.isEmpty && maker.kind == before.kind else {
+            return replaced(before, by: input.step, in: index)
+        }
+        if input.isContent, !isKnown {
+            doubtful.append((input.step, other.step))
+        } else {
+            open.append((input.step, other.step))
+        }
+    }
+
+    /// The step at `index` takes its input from another step than before.
+    private mutating func replaced(_ before: StepRecord?, by maker: Int, in index: Int) {
+        let name = new.inputs.steps[maker].name
+        guard counterparts[maker] != nil else {
+            return found.append((maker, Reason(.step, name, "the step is new in this build")))
+        }
+        let earlier = before.map { "`\($0.title.text)`" } ?? "an empty file system"
+        let text = "it follows `\(new.inputs.steps[maker].title.text)` now, and no longer \(earlier)"
+        found.append((index, Reason(.step, name, text)))
+    }
+
+    private func changedFacts(_ step: StepRecord, _ before: StepRecord) -> [Reason] {
+        func byName(_ facts: [StepRecord.Fact]) -> [String: StepRecord.Fact] {
+            Dictionary(facts.map { ("\($0.kind.rawValue) \($0.subject)", $0) }) { _, last in last }
+        }
+        let (now, then) = (byName(step.facts), byName(before.facts))
+        return Set(now.keys).union(then.keys).sorted().compactMap { name in
+            guard let fact = now[name] ?? then[name], now[name]?.fingerprint != then[name]?.fingerprint else {
+                return nil
+            }
+            var (kind, subject) = (fact.kind, fact.subject)
+            var values = (then[name]?.shown ?? "", now[name]?.shown ?? "")
+            if kind == .variable {
+                let given = (old.arguments[subject], new.arguments[subject])
+                // An argument that is given alike has not changed the variable: its default or an ENV has.
+                if given.0 != given.1 || given.0 == .some(nil) { kind = .argument }
+                if kind == .argument, given.0 != .some(nil), given.1 != .some(nil) {
+                    values = (Self.quoted(given.0 ?? nil), Self.quoted(given.1 ?? nil))
+                }
+                subject = (kind == .argument ? "the build argument " : "the variable ") + subject
+            } else if kind == .command, step.kind == "exec", step.title.text != before.title.text {
+                return Reason(kind, subject, "the command changed; it was `\(before.title.text)`")
+            }
+            let change =
+                then[name] == nil
+                ? "was added"
+                : now[name] == nil
+                    ? "was removed" : values.0 == values.1 ? "changed" : "changed from \(values.0) to \(values.1)"
+            return Reason(kind, fact.subject, "\(subject) \(change)")
+        }
+    }
+
+    private static func quoted(_ value: String?) -> String { value.map { "\"\($0.prefix(100))\"" } ?? "its default" }
+}

@@ -1,0 +1,100 @@
+package import Transfer
+
+/// The steps of one build with all that counted for their cache keys: a blob of the build's record.
+package struct BuildInputs: Sendable, Hashable {
+    /// A build with more steps has no such record.
+    package static let stepsMax = 5_000
+    /// Bytes of all listings of files: some 25,000 names.
+    package static let listingBytesMax = 1 << 20
+    /// Bytes of the whole; a build that needs more has no such record.
+    package static let bytesMax = 4 << 20
+    private static let version = "inputs 1"
+
+    /// Inputs before their users.
+    package var steps: [StepRecord] = []
+    /// The files that steps read of sources.
+    package var listings: [ContentListing] = []
+
+    /// No steps.
+    package init() {}
+
+    /// Fields one after the other, each behind its length in three bytes.
+    package var encoded: [UInt8] {
+        var bytes: [UInt8] = []
+        func put(_ field: [UInt8]) {
+            bytes += [UInt8(truncatingIfNeeded: field.count), UInt8(truncatingIfNeeded: field.count >> 8)]
+            bytes.append(UInt8(truncatingIfNeeded: field.count >> 16))
+            bytes += field
+        }
+        func put(_ fields: String...) { for field in fields { put(Array(field.utf8)) } }
+        put(Self.version, "\(listings.count)")
+        for listing in listings { put(listing.bytes) }
+        for step in steps {
+            put(step.digest, step.name, step.key, step.outcome.rawValue, step.node, step.ignoresCache ? "1" : "0")
+            put(step.kind, step.operation, "\(step.facts.count)")
+            for fact in step.facts { put(fact.kind.rawValue, fact.subject, fact.fingerprint, fact.shown) }
+            put("\(step.inputs.count)")
+            for input in step.inputs {
+                put(input.role, "\(input.step)", input.isContent ? "1" : "0", input.content)
+                put("\(input.listing.map { $0 + 1 } ?? 0)")
+            }
+        }
+        return bytes
+    }
+
+    /// Reads what `encoded` gave; nil for damaged bytes and for another version's.
+    package init?(decoding bytes: [UInt8]) {
+        var fields = Fields(rest: bytes[...])
+        guard bytes.count <= Self.bytesMax, fields.text() == Self.version else { return nil }
+        for _ in 0..<fields.count() { listings.append(ContentListing(bytes: Array(fields.next()))) }
+        while !fields.rest.isEmpty, steps.count < Self.stepsMax {
+            var step = StepRecord()
+            (step.digest, step.name, step.key) = (fields.text(), fields.text(), fields.text())
+            step.outcome = StepRecord.Outcome(rawValue: fields.text()) ?? .unfinished
+            (step.node, step.ignoresCache) = (fields.text(), fields.text() == "1")
+            (step.kind, step.operation) = (fields.text(), fields.text())
+            for _ in 0..<fields.count() {
+                step.facts.append(
+                    StepRecord.Fact(
+                        kind: Reason.Kind(rawValue: fields.text()) ?? .option, subject: fields.text(),
+                        fingerprint: fields.text(), shown: fields.text()))
+            }
+            for _ in 0..<fields.count() {
+                let role = fields.text()
+                var input = StepRecord.Input(step: fields.number(below: steps.count))
+                (input.role, input.isContent, input.content) = (role, fields.text() == "1", fields.text())
+                let listing = fields.number(below: listings.count + 1)
+                input.listing = listing == 0 ? nil : listing - 1
+                step.inputs.append(input)
+            }
+            steps.append(step)
+        }
+        guard !fields.isDamaged, fields.rest.isEmpty else { return nil }
+    }
+
+    private struct Fields {
+        var rest: ArraySlice<UInt8>
+        var isDamaged = false
+
+        mutating func next() -> ArraySlice<UInt8> {
+            let length = rest.prefix(3).reversed().reduce(0) { $0 << 8 | Int($1) }
+            guard rest.count >= 3 + length else {
+                (rest, isDamaged) = ([], true)
+                return []
+            }
+            defer { rest = rest.dropFirst(3 + length) }
+            return rest.dropFirst(3).prefix(length)
+        }
+
+        mutating func text() -> String { String(decoding: next(), as: UTF8.self) }
+
+        mutating func number(below limit: Int) -> Int {
+            if let number = Int(text()), number >= 0, number < limit { return number }
+            (rest, isDamaged) = ([], true)
+            return 0
+        }
+
+        /// A number of things that follow, each of three bytes at least.
+        mutating func count() -> Int { number(below: rest.count / 3 + 1) }
+    }
+}

@@ -1,0 +1,39 @@
+/// Finds for the steps of one build those of another build that stand in their place.
+enum StepMatching {
+    /// For each new step the place of the old one, which no other step has; nil for a step that is new.
+    static func counterparts(of new: [StepRecord], in old: [StepRecord]) -> [Int?] {
+        var found = [Int?](repeating: nil, count: new.count)
+        var taken: Set<Int> = []
+        /// Pairs free steps with equal marks, in their order; a mark may depend on the pairs of earlier steps.
+        func pair(_ oldMark: (StepRecord) -> String?, _ newMark: (StepRecord, [Int?]) -> String?) {
+            var free: [String: [Int]] = [:]
+            for index in old.indices.reversed() where !taken.contains(index) {
+                if let mark = oldMark(old[index]) { free[mark, default: []].append(index) }
+            }
+            for index in new.indices where found[index] == nil {
+                guard let mark = newMark(new[index], found), let other = free[mark]?.popLast() else { continue }
+                found[index] = other
+                taken.insert(other)
+            }
+        }
+        func pair(by mark: (StepRecord) -> String?) { pair(mark) { step, _ in mark(step) } }
+        func pairByBase() {
+        pair(
+            { step in base(of: step).map { "\(step.title.verb) \($0)" } },
+            { step, found in base(of: step).flatMap { found[$0] }.map { "\(step.title.verb) \($0)" } })
+        }
+        pair { $0.key.isEmpty ? nil : "\($0.key) \($0.title.text)" }
+        pair { "\($0.kind) \($0.title.stage)\0\($0.title.text)" }
+        pair { "\($0.kind) \($0.title.text)" }
+        // The text has changed: the same instruction on the same base, or else in the same stage.
+        pairByBase()
+        pair { "\($0.title.stage)\0\($0.title.verb)" }
+        pair { $0.inputs.isEmpty ? $0.kind : nil }
+        pairByBase()
+        return found
+    }
+
+    private static func base(of step: StepRecord) -> Int? {
+        (step.inputs.first { $0.role == "base" } ?? step.inputs.first)?.step
+    }
+}

@@ -1,0 +1,142 @@
+package import LLB
+package import OCI
+internal import SwiftProtobuf
+
+extension StepRecord {
+    /// Characters of a name or a value that are kept.
+    private static let textMax = 300
+    /// Hexadecimal digits of the fingerprint of one value: two values differ, and guesses have many hits.
+    private static let valueDigits = 6
+
+    /// The short form of a cache key or a digest of content.
+    package static func fingerprint(_ digest: Digest) -> String { String(digest.hex.prefix(16)) }
+
+    static func fingerprint(of text: String) -> String { String(Digest.of(text.utf8).hex.prefix(valueDigits)) }
+
+    /// The record of a vertex with one of `inputs` for each of its own.
+    ///
+    /// `operation` is a digest of all in its operation that counts for a key; `hide` takes secrets out of a text.
+    package init(_ vertex: Vertex, operation: Digest, inputs: [Input], hide: (String) -> String) {
+        digest = vertex.digest.description
+        name = String(hide(vertex.name).prefix(Self.textMax))
+        ignoresCache = vertex.metadata.ignoreCache
+        self.operation = Self.fingerprint(operation)
+        self.inputs = inputs
+        for index in inputs.indices { self.inputs[index].role = "\(index)" }
+        if vertex.operation.hasPlatform {
+            let platform = vertex.operation.platform
+            let parts = [platform.os, platform.architecture, platform.variant].filter { !$0.isEmpty }
+            add(.platform, "the platform", shown: parts.joined(separator: "/"))
+        }
+        switch vertex.operation.op {
+        case .exec(let exec): describe(exec)
+        case .file(let file): describe(file)
+        case .source(let source): describe(source)
+        case .merge: kind = "merge"
+        case .diff: kind = "diff"
+        default: kind = "other"
+        }
+        for index in facts.indices where !facts[index].shown.isEmpty {
+            facts[index].shown = String(hide(facts[index].shown).prefix(Self.textMax))
+        }
+    }
+
+    private mutating func add(_ kind: Reason.Kind, _ subject: String, hidden value: String) {
+        facts.append(Fact(kind: kind, subject: subject, fingerprint: Self.fingerprint(of: value), shown: ""))
+    }
+
+    private mutating func add(_ kind: Reason.Kind, _ subject: String, shown value: String) {
+        facts.append(Fact(kind: kind, subject: subject, fingerprint: Self.fingerprint(of: value), shown: value))
+    }
+
+    private mutating func name(input index: Int64, _ role: String) {
+        if inputs.indices.contains(Int(index)), inputs[Int(index)].role == "\(index)" { inputs[Int(index)].role = role }
+    }
+
+    private mutating func describe(_ exec: Pb_ExecOp) {
+        kind = "exec"
+        let meta = exec.meta
+        add(.command, "the command", hidden: meta.args.joined(separator: "\0"))
+        for variable in meta.env { add(.variable, String(variable.prefix { $0 != "=" }), hidden: variable) }
+        add(.option, "the working directory", shown: meta.cwd)
+        add(.option, "the user", shown: meta.user.isEmpty ? "root" : meta.user)
+        if !meta.hostname.isEmpty { add(.option, "the host name", shown: meta.hostname) }
+        if exec.network != .unset { add(.option, "--network", shown: exec.network == .host ? "host" : "none") }
+        if exec.security != .sandbox { add(.option, "--security", shown: "insecure") }
+        for host in meta.extraHosts { add(.option, "--add-host \(host.host)", hidden: "") }
+        for limit in meta.ulimit { add(.option, "--ulimit \(limit.name)", shown: "\(limit.soft):\(limit.hard)") }
+        for device in exec.cdiDevices { add(.option, "the device \(device.name)", hidden: "\(device.optional)") }
+        for secret in exec.secretenv {
+            add(.mount, "the mount of a secret as $\(secret.name)", hidden: "\(secret.id) \(secret.optional)")
+        }
+        for var mount in exec.mounts {
+            name(input: mount.input, mount.dest == "/" ? "base" : mount.dest)
+            guard mount.dest != "/" else { continue }
+            // Numbers move when other mounts come, and names of cache volumes count for no key.
+            (mount.input, mount.output) = (min(mount.input, 0), min(mount.output, 0))
+            mount.clearCacheOpt()
+            add(.mount, "the mount at \(mount.dest)", hidden: mount.textFormatString())
+        }
+    }
+
+    private mutating func describe(_ file: Pb_FileOp) {
+        kind = "file"
+        var (sources, targets, owners, modes, patterns) = ([String](), [String](), [String](), [String](), [String]())
+        var texts = DigestHasher()
+        for action in file.actions {
+            name(input: action.input, "base")
+            name(input: action.secondaryInput, "source")
+            switch action.action {
+            case .copy(let copy):
+                sources.append(copy.src)
+                targets.append(copy.dest)
+                owners.append(Self.text(of: copy.owner))
+                modes.append(copy.modeStr.isEmpty && copy.mode >= 0 ? String(copy.mode, radix: 8) : copy.modeStr)
+                patterns += copy.includePatterns + copy.excludePatterns.map { "!" + $0 }
+            case .mkfile(let made):
+                targets.append(made.path)
+                texts.update([UInt8](made.data))
+            case .mkdir(let directory):
+                targets.append(directory.path)
+                owners.append(Self.text(of: directory.owner))
+            case .rm(let removal): targets.append(removal.path)
+            case .symlink(let link): targets.append(link.newpath)
+            case nil: break
+            }
+        }
+        let lists = [
+            ("the source", sources), ("the destination", targets), ("the owner", owners), ("--chmod", modes),
+            ("the patterns of files", patterns),
+        ]
+        for (subject, values) in lists {
+            var seen: Set<String> = [""]
+            let text = values.filter { seen.insert($0).inserted }.joined(separator: " ")
+            if !text.isEmpty { add(.option, subject, shown: text) }
+        }
+        add(.command, "the inline text", hidden: texts.finish().hex)
+    }
+
+    private static func text(of owner: Pb_ChownOpt) -> String {
+        [owner.user, owner.group].compactMap { part -> String? in
+            switch part.user {
+            case .byName(let name): name.name
+            case .byID(let number): "\(number)"
+            case nil: nil
+            }
+        }.joined(separator: ":")
+    }
+
+    private mutating func describe(_ source: Pb_SourceOp) {
+        let scheme = source.identifier.prefix { $0 != ":" }
+        kind = scheme == "docker-image" || scheme == "oci-layout" ? "image" : String(scheme.prefix(20))
+        // Attributes name the client's session; the key tells whether the source is the same.
+        operation = ""
+        if kind == "image" {
+            let name = source.identifier.dropFirst(scheme.count + "://".count)
+            let digest = name.drop { $0 != "@" }
+            add(.image, "the base image", shown: String(name.dropLast(digest.count) + digest.prefix(20)))
+        } else if kind != "local" {
+            add(.source, "the address", hidden: source.identifier)
+        }
+    }
+}

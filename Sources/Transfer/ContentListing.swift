@@ -1,0 +1,187 @@
+internal import OCI
+internal import PathPatterns
+
+/// The names in a selected part of a tree, each with a fingerprint: enough to tell later which of them changed.
+///
+/// It has no content of files. A directory whose names do not fit is listed as a whole.
+package struct ContentListing: Sendable, Hashable {
+    /// One difference between two listings; `path` is relative to the tree's root.
+    package struct Change: Sendable, Hashable {
+        package var path: String
+        /// The rest of a sentence that begins with the path, such as `was added`.
+        package var text: String
+    }
+
+    private enum Shape: UInt8 {
+        case leaf
+        /// A directory whose names are listed.
+        case open
+        /// A directory whose names are not.
+        case closed
+        /// A directory that patterns do not select, on the way to names that they do.
+        case passage
+    }
+
+    private struct Entry {
+        var path: String
+        /// Place of its directory among the entries; nil for what a selector names.
+        var parent: Int?
+        var shape: Shape
+        /// Of all that counts for a cache key from here down; empty for an open directory under patterns.
+        var fingerprint: ArraySlice<UInt8>
+        var mode: UInt64
+        var owner: [UInt64]
+    }
+
+    private struct Visit {
+        var name: [UInt8]
+        /// 0 for none, else one more than the place of its directory.
+        var parent: Int
+        var node: MergedTree.Node
+        /// With the path below the selected directory.
+        var filter: (patterns: CopyFilter, path: String)?
+    }
+
+    private static let fingerprintBytes = 6
+    /// Bytes of an entry beside its name, as a rule.
+    private static let entryBytes = 20
+    private static let nameBytesMax = 1 << 16
+
+    /// The encoded entries, each directory before its names.
+    package let bytes: [UInt8]
+
+    /// Takes what `bytes` gave; damaged bytes show no changes.
+    package init(bytes: [UInt8]) { self.bytes = bytes }
+
+    /// Lists level by level as far as about `bytesMax` reach; nil when a path is missing or the matches alone are too many.
+    package init?(of tree: MergedTree, _ selectors: [ContentSelector], bytesMax: Int) {
+        guard var queue = try? Self.tops(of: tree, selectors) else { return nil }
+        var room = bytesMax - queue.reduce(0) { $0 + $1.name.count + Self.entryBytes }
+        guard room >= 0 else { return nil }
+        var writer = CanonicalWriter()
+        var (next, count) = (0, 0)
+        while next < queue.count {
+            let visit = queue[next]
+            next += 1
+            let node = visit.node
+            let cost = node.children.reduce(0) { $0 + $1.name.count + Self.entryBytes }
+            guard let (shape, digest) = Self.look(at: visit, opens: cost <= room) else { continue }
+            count += 1
+            writer.append(counted: visit.name)
+            writer.append(shape.rawValue)
+            writer.append(counted: digest?.bytes.prefix(Self.fingerprintBytes) ?? [])
+            writer.append(number: UInt64(visit.parent))
+            writer.append(number: UInt64(node.entry.mode))
+            writer.append(number: UInt64(node.entry.uid))
+            writer.append(number: UInt64(node.entry.gid))
+            guard shape == .open || shape == .passage else { continue }
+            room -= cost
+            for child in node.children {
+                let filter = visit.filter.map {
+                    ($0.patterns, Self.joined($0.path, String(decoding: child.name, as: UTF8.self)))
+                }
+                queue.append(Visit(name: child.name, parent: count, node: child.node, filter: filter))
+            }
+        }
+        bytes = writer.bytes
+    }
+
+    private static func tops(of tree: MergedTree, _ selectors: [ContentSelector]) throws(TreeError) -> [Visit] {
+        var tops: [Visit] = []
+        for selector in selectors {
+            let patterns = try selector.filter()
+            let paths =
+                selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
+                ? try tree.matches(of: selector.path)
+                : [selector.path.split(separator: "/").filter { $0 != "." }.map { Array($0.utf8) }]
+            for path in paths.map(MergedTree.joined) {
+                let node = try tree.resolve(path, followsLast: selector.followsSymlinks).node
+                let filter = node.isDirectory ? patterns.map { ($0, "") } : nil
+                tops.append(Visit(name: path, parent: 0, node: node, filter: filter))
+            }
+        }
+        return tops
+    }
+
+    /// How a name is listed; nil when patterns leave it out.
+    private static func look(at visit: Visit, opens: Bool) -> (Shape, Digest?)? {
+        let node = visit.node
+        guard let (patterns, path) = visit.filter else {
+            return (node.isDirectory ? (opens ? .open : .closed) : .leaf, MergedTree.digest(of: node))
+        }
+        let isSelected = path.isEmpty || patterns.selects(path)
+        guard node.isDirectory else { return isSelected ? (.leaf, MergedTree.digest(of: node)) : nil }
+        guard !opens else { return (isSelected ? .open : .passage, nil) }
+        return MergedTree.filteredDigest(of: node, at: path, patterns).map { (.closed, $0) }
+    }
+
+    private static func joined(_ directory: String, _ name: String) -> String {
+        directory.isEmpty ? name : directory + "/" + name
+    }
+
+    private func entries() throws(ManifestError) -> [Entry] {
+        var reader = CanonicalReader(bytes)
+        var entries: [Entry] = []
+        while reader.remaining > 0 {
+            let name = String(decoding: try reader.counted(atMost: Self.nameBytesMax), as: UTF8.self)
+            let shape = Shape(rawValue: try reader.byte()) ?? .leaf
+            let fingerprint = try reader.counted(atMost: Self.fingerprintBytes)
+            let above = Int(try reader.number(atMost: UInt64(entries.count)))
+            let path = above == 0 ? name : Self.joined(entries[above - 1].path, name)
+            guard path.utf8.count <= Self.nameBytesMax else { throw .truncated(atByte: reader.position) }
+            entries.append(
+                Entry(
+                    path: path, parent: above == 0 ? nil : above - 1, shape: shape, fingerprint: fingerprint[...],
+                    mode: try reader.number(), owner: [try reader.number(), try reader.number()]))
+        }
+        return entries
+    }
+
+    /// What is different now, by path; a directory that came or went stands for its names.
+    package func changes(since earlier: ContentListing) -> [Change] {
+        guard self != earlier, let new = try? entries(), let old = try? earlier.entries() else { return [] }
+        let newByPath = Dictionary(new.map { ($0.path, $0) }) { first, _ in first }
+        let oldByPath = Dictionary(old.map { ($0.path, $0) }) { first, _ in first }
+        var changes = Set(Self.missing(new, in: oldByPath, "was added") + Self.missing(old, in: newByPath, "was removed"))
+        for entry in new {
+            guard let text = oldByPath[entry.path].flatMap({ Self.difference($0, entry) }) else { continue }
+            changes.insert(Change(path: Self.shown(entry), text: text))
+        }
+        return changes.sorted { ($0.path, $0.text) < ($1.path, $1.text) }
+    }
+
+    /// Names that the other listing lacks, though it has the names of their directory.
+    private static func missing(_ entries: [Entry], in other: [String: Entry], _ text: String) -> [Change] {
+        // Whether the other listing would have the names of each entry.
+        var isComparable: [Bool] = []
+        var changes: [Change] = []
+        for entry in entries {
+            let counts = entry.parent.map { isComparable[$0] } ?? true
+            guard let same = other[entry.path] else {
+                if counts, entry.shape != .passage { changes.append(Change(path: shown(entry), text: text)) }
+                isComparable.append(counts && entry.shape == .passage)
+                continue
+            }
+            isComparable.append(same.shape == .open || same.shape == .passage)
+        }
+        return changes
+    }
+
+    private static func difference(_ old: Entry, _ new: Entry) -> String? {
+        guard (old.shape == .leaf) == (new.shape == .leaf) else {
+            return new.shape == .leaf ? "is no directory any more" : "became a directory"
+        }
+        guard old.shape != .passage, new.shape != .passage else { return nil }
+        if old.mode != new.mode {
+            return "changed its mode from \(String(old.mode, radix: 8)) to \(String(new.mode, radix: 8))"
+        }
+        if old.owner != new.owner { return "changed its owner" }
+        guard old.fingerprint != new.fingerprint, !old.fingerprint.isEmpty, !new.fingerprint.isEmpty else { return nil }
+        if new.shape == .leaf { return "changed" }
+        return old.shape == .closed || new.shape == .closed ? "has a change, among too many files to list" : nil
+    }
+
+    private static func shown(_ entry: Entry) -> String {
+        entry.shape == .leaf ? entry.path : (entry.path.isEmpty ? "." : entry.path) + "/"
+    }
+}
