@@ -93,6 +93,7 @@ let package = Package(
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("DockerfileFrontend", ["LLB", "OCI", "PathPatterns"]),
+        target("StepInputs", ["LLB", "OCI", "Transfer", protobuf]),
         target("Provenance", ["LLB", "OCI", protobuf]),
 
         // Adapters: one foreign thing each.
@@ -161,7 +162,8 @@ let package = Package(
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
                 "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance",
                 "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Transfer", "Worker",
+                logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
@@ -174,11 +176,13 @@ let package = Package(
             ]),
         .target(name: "PageFiles", path: "Sources/Node/PageFiles", exclude: ["site"]),
         target("Watching", in: "Sources/Node", ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports"]),
+        target("Why", in: "Sources/BuildKit", ["ClientProtocol", "OCI", "Ports", "StepInputs", protobuf]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
                 "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports",
                 "SourcePolicies", "Tasks",
+                "StepInputs", "Why",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
@@ -240,6 +244,7 @@ let package = Package(
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
+        tests("StepInputsTests", ["LLB", "OCI", "StepInputs", "Transfer", protobuf]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("TasksTests", ["Tasks"]),
         tests("FilesTests", ["Files"]),

@@ -50,6 +50,8 @@ package protocol BuildHandle: AnyObject, Sendable {
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
     /// The build and its steps in the lines of `LiveCluster`, for its record; nil when the live page does not show it.
     var storyText: [UInt8]? { get }
+    /// What counted for the keys of its steps, once, after its end; nil when that is nothing or too much.
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }
 
 extension BuildHandle {
@@ -58,6 +60,8 @@ extension BuildHandle {
 
     /// None, for builds whose steps nobody noted.
     package var storyText: [UInt8]? { nil }
+    /// None, for the same.
+    package func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
 }
 
 /// An in-toto predicate that a build's record refers to.
