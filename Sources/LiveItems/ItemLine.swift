@@ -14,7 +14,8 @@ package struct ItemLine: Sendable {
     /// The line without its end.
     package var bytes: [UInt8] { Array(key.utf8) + [UInt8(ascii: "\t")] + object }
 
-    private var object: [UInt8] { [UInt8(ascii: "{")] + fields + [UInt8(ascii: "}")] }
+    /// The line without its key.
+    package var object: [UInt8] { [UInt8(ascii: "{")] + fields + [UInt8(ascii: "}")] }
 
     /// Adds a text, unless it is empty.
     package mutating func add(_ name: String, _ text: String?, bytesMax: Int = ItemLine.textBytesMax) {

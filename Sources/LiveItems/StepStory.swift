@@ -88,6 +88,7 @@ package struct StepStory: Sendable, Hashable {
         line.add("with", trail.build == build ? nil : trail.build)
         line.add("key", trail.key.map(Self.short))
         line.add("error", progress.error, bytesMax: Self.errorBytesMax)
+        line.add("digest", progress.completed == nil ? nil : "\(progress.digest)")
         guard let report else { return line }
         line.add("node", report.node)
         line.add("attempts", count: report.attempts > 1 ? report.attempts : 0)

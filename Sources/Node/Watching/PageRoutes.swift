@@ -36,6 +36,7 @@ struct PageRoutes: Sendable {
         case "/live/build":
             return await records.story(of: build).map { Self.lines(.bytes($0)) }
                 ?? .text("no live node has a record of this build", status: 404)
+        case "/live/why": return Self.lines(.bytes(await records.why(of: build, step: step)))
         case "/live/log" where !step.isEmpty: return Self.lines(.stream { try await log(build, step, to: $0) })
         default: return nil
         }

@@ -2,7 +2,9 @@ internal import ClientProtocol
 internal import LiveItems
 internal import OCI
 internal import Ports
+internal import StepInputs
 internal import Synchronization
+internal import Why
 
 /// Reads the history for the live page.
 struct BuildRecords: RecordedBuilds {
@@ -37,6 +39,22 @@ struct BuildRecords: RecordedBuilds {
             text += piece
         }
         return text
+    }
+
+    func why(of reference: String, step: String) async -> [UInt8] {
+        var answer = ItemLine("")
+        do {
+            let step = try await WhyQuestion(history: history).answer(step: step, build: reference).steps.first
+            let reasons = (step?.reasons ?? []).map { reason in
+                var object = ItemLine("")
+                object.add("text", reason.text)
+                object.add("origin", reason.origin)
+                return object
+            }
+            answer.add("against", step?.against)
+            answer.add("reasons", objects: reasons)
+        } catch { answer.add("error", "\(error)") }
+        return answer.object
     }
 
     func log(

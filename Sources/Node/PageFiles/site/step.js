@@ -53,7 +53,7 @@ function whyHere(step, build) {
 
 function whyNotCached(step, build) {
   if (!build.end) return h('p.hint', 'The answer comes when the build has ended.');
-  const path = `live/why?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.id)}`;
+  const path = `live/why?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.digest)}`;
   // The record comes a moment after the build's end.
   if (reasons.path !== path || Date.now() > reasons.retryAt) {
     const own = reasons = {path, answer: reasons.path === path ? reasons.answer : undefined};
