@@ -24,7 +24,7 @@ extension EndToEnd {
                 }
                 let build = try home.startBuild(waiting, base: cluster.base)
                 try await eventually("the second step waits", state: { build.errors }) {
-                    try await other.command(["top"]).output.contains("a slot   [2/2] RUN echo")
+                    try await other.command(["top"]).output.contains("steps running 1, waiting 1")
                 }
                 let link = try #require(build.errors.split(separator: "\n").first { $0.hasPrefix("#1 [live] ") })
                 let browser = try workspace.start(["python3", "-B", Self.script, String(link.dropFirst(10)), mark])

@@ -52,7 +52,7 @@ with Browser() as page:
     page.open(link)
     page.click(".vertex[data-state=ran]", "RUN echo")
     page.see("#step pre", "<img> 42")
-    page.see("#step table", "✓ a")
+    page.see("#step", "Why here")
     page.call("Browser.setDownloadBehavior", behavior="allow", downloadPath=page.directory)
     page.click("button", "Chrome trace")
     trace = read(page.until(lambda: glob.glob(f"{page.directory}/*.trace.json"), "a trace to download")[0])

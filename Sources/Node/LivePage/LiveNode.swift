@@ -17,7 +17,7 @@ package final class LiveNode: BuildAudience {
     private let links: PageLinks
     private let jobs: Jobs
 
-    /// Keeps the savings in a file below `root`. Shows nothing of its node before `show`.
+    /// Keeps the savings in a file below `root`, and shows nothing of its node before `show`.
     package init(root: String, costs: StepCosts, dialer: any PeerDialer, jobs: Jobs) {
         self.jobs = jobs
         savings = SavingsBook(path: root + "/savings", costs: costs, dialer: dialer)

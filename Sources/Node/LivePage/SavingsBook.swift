@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Foundation
+internal import Gossip
 internal import LiveItems
 internal import OCI
 internal import Peers
@@ -31,29 +32,35 @@ final class SavingsBook: Sendable {
     func count(_ story: BuildStory, registryBytes: Int64) async {
         var counts = HourlySavings.Counts()
         (counts.builds, counts.registryBytes) = (1, registryBytes)
-        var keys: [Digest] = []
+        var (keys, nodes) = ([Digest](), [String?]())
         for step in story.steps where step.kind == .run {
             switch step.state(in: story.summary.reference) {
             case .ran: counts.ran += 1
             case .here, .peer, .cached, .shared:
                 counts.saved += 1
-                if let key = step.trail.key { keys.append(key) }
+                guard let key = step.trail.key else { continue }
+                keys.append(key)
+                nodes.append(step.report?.node)
             case .pending, .queued, .running, .following, .loaded, .failed, .cancelled: break
             }
         }
-        counts.savedMilliseconds = await milliseconds(of: keys)
+        counts.savedMilliseconds = await milliseconds(of: keys, foundAt: nodes)
         state.withLock { state in
             state.hours.add(counts, at: UnixTime.now())
             state.isWritten = false
         }
     }
 
-    private func milliseconds(of keys: [Digest]) async -> Int64 {
+    /// `nodes` are asked beside the holders that the cache map names, which knows nothing of a step that has just ended.
+    private func milliseconds(of keys: [Digest], foundAt nodes: [String?]) async -> Int64 {
         var known = keys.map(milliseconds(of:))
         var wanted: [PeerID: [Int]] = [:]
+        let peers = dialer.livePeers
         let unknown = keys.indices.filter { known[$0] == 0 }
         for (index, holders) in zip(unknown, await costs.holders(unknown.map { keys[$0] })) {
-            for holder in holders where dialer.isLive(holder) { wanted[holder, default: []].append(index) }
+            for peer in peers where peer.name == nodes[index] || holders.contains(peer.id) {
+                wanted[peer.id, default: []].append(index)
+            }
         }
         for (holder, all) in wanted.sorted(by: { $0.value.count > $1.value.count }).prefix(Self.holdersMax) {
             let indices = all.filter { known[$0] == 0 }.prefix(LiveRequest.keysMax)

@@ -4,13 +4,15 @@ internal import Foundation
 struct TopPicture {
     /// The fields that it shows of any line.
     private struct Item: Decodable {
-        var name, state, kind, node, home, wait, drain: String?
+        var name, state, kind, node, home, wait, drain, key: String?
         var slots, start, end, queued, expected, total, completed, free, bytes: Int64?
         var conditions: [String]?
     }
 
     /// Pulls of the last milliseconds that count as bytes that come to a node.
     private static let pullWindow: Int64 = 10_000
+    /// Milliseconds after which a home knows that its step only follows the run of another home's.
+    private static let followingDelay: Int64 = 2_000
     private static let nameWidth = 14
 
     private var sources: [String: [String: Item]] = [:]
@@ -57,7 +59,9 @@ struct TopPicture {
     /// The lines of a screen; each table gives up rows when there are more than `rowsMax`.
     func rows(columns: Int, rowsMax: Int) -> [String] {
         let steps = items("s/").map(\.item).filter { $0.end == nil && $0.kind == "run" }
+        var keys: Set<String?> = []
         let running = steps.filter { $0.state == "running" }.sorted { $0.start ?? 0 < $1.start ?? 0 }
+            .filter { keys.insert($0.key).inserted || age($0.start) > Self.followingDelay }
         let queued = steps.filter { $0.state == "queued" }.sorted { $0.queued ?? 0 < $1.queued ?? 0 }
         let builds = items("b/").filter { $0.item.end == nil }.sorted { $0.item.start ?? 0 < $1.item.start ?? 0 }
         let members = items("m/").sorted { $0.item.name ?? "" < $1.item.name ?? "" }

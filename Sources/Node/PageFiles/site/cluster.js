@@ -30,7 +30,7 @@ function work() {
 }
 
 export function headline() {
-  if (!model.members.length) return h('h1', 'Looking for the cluster…');
+  if (!model.members.length) return h('h1', model.link === 'lost' ? 'The node does not answer' : 'Looking for the cluster…');
   const nodes = model.members.filter(member => member.state === 'alive'), {running, queued, following} = work();
   const builds = [...model.builds.values()].filter(build => !build.end).length;
   const slots = `${count(nodes.length, 'node')} with ${count(sum(nodes, node => node.slots), 'slot')}`;

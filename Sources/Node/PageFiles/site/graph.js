@@ -4,7 +4,7 @@ import {now, partner} from './model.js';
 import {badge, buildLink, count, duration, h, parts, signs, stateWords} from './words.js';
 
 // More steps fit no screen; the trace has them all.
-const shownMax = 200, rowHeight = 84, cardHeight = 62;
+const shownMax = 200, rowHeight = 86, cardHeight = 62;
 
 export const ordered = build => [...build.steps.values()].sort((a, b) => a.place - b.place);
 export const took = (step, build) => step.start ? (step.end ?? build.end ?? build.isLost ?? now()) - step.start : 0;
@@ -31,7 +31,7 @@ function chosen(build, path) {
   return steps.sort((a, b) => weight(b) - weight(a)).slice(0, shownMax).sort((a, b) => a.place - b.place);
 }
 
-// Rows by depth; a step goes on in the column of its input, and a column is kept free for the edges that leave it.
+// Rows by depth; a step goes on in the column of its input.
 function place(steps, build) {
   const cells = new Map(steps.map(step => [step, {step, inputs: [], readers: [], row: 0}]));
   for (const cell of cells.values()) {
@@ -40,24 +40,34 @@ function place(steps, build) {
   }
   const linked = [...cells.values()].filter(cell => cell.inputs.length || cell.readers.length || cell.step.kind === 'run' || cell.step.kind === 'files');
   for (const cell of linked) if (!cell.inputs.length && cell.readers.length) cell.row = Math.min(...cell.readers.map(reader => reader.row)) - 1;
-  const owners = [], lastRow = cell => Math.max(cell.row, ...cell.readers.map(reader => reader.row - 1));
-  for (const cell of linked.sort((a, b) => a.row - b.row || !a.inputs.length - !b.inputs.length || (a.inputs[0]?.step.place - b.inputs[0]?.step.place || 0))) {
-    const isFree = column => !owners[column] || lastRow(owners[column]) < cell.row;
-    cell.column = cell.inputs.map(input => input.column).find(isFree);
-    if (cell.column === undefined) for (cell.column = 0; !isFree(cell.column);) cell.column++;
-    owners[cell.column] = cell;
+  const taken = new Set(), isFree = (row, column) => !taken.has(`${row} ${column}`);
+  // The longest chain that grows from a step stays in its column.
+  for (const cell of [...linked].reverse()) cell.length = 1 + Math.max(0, ...cell.readers.filter(reader => reader.inputs[0] === cell).map(reader => reader.length));
+  for (const cell of linked.sort((a, b) => a.row - b.row || b.length - a.length)) {
+    cell.column = cell.inputs.map(input => input.column).find(column => isFree(cell.row, column));
+    if (cell.column === undefined) for (cell.column = 0; !isFree(cell.row, cell.column);) cell.column++;
+    taken.add(`${cell.row} ${cell.column}`);
   }
-  return {cells: linked, columns: Math.max(1, owners.length), rows: Math.max(0, ...linked.map(cell => cell.row + 1))};
+  return {cells: linked, isFree, columns: Math.max(1, ...linked.map(cell => cell.column + 1)), rows: Math.max(0, ...linked.map(cell => cell.row + 1))};
 }
 
 export function graph(build, selected) {
-  const path = criticalPath(build), steps = chosen(build, path), {cells, columns, rows} = place(steps, build);
+  const path = criticalPath(build), steps = chosen(build, path), {cells, isFree, columns, rows} = place(steps, build);
   const height = rows * rowHeight - (rowHeight - cardHeight);
+  const order = [...path], gap = rowHeight - cardHeight, rails = new Map();
+  const bend = (x0, x1, y) => `V${y}C${x0} ${y + gap * 0.8} ${x1} ${y + gap * 0.2} ${x1} ${y + gap}`;
   const edge = (from, to) => {
-    const [x0, x1, y1] = [from.column + 0.5, to.column + 0.5, to.row * rowHeight], bend = y1 - (rowHeight - cardHeight);
+    const x0 = from.column + 0.5, x1 = to.column + 0.5, y0 = from.row * rowHeight + cardHeight;
+    let x = x0;
+    // An edge that would cross a step goes down beside the column, each on a rail of its own.
+    for (let row = from.row + 1; row < to.row && x === x0; row++) {
+      if (isFree(row, from.column)) continue;
+      const side = from.column + (to.column > from.column ? 1 : 0);
+      x = side + ((rails.set(side, (rails.get(side) ?? 0) + 1).get(side) % 3) - 1) * 0.025;
+    }
     return h('path', {
-      'd': `M${x0} ${from.row * rowHeight + cardHeight}V${bend}C${x0} ${y1 - 4} ${x1} ${bend + 4} ${x1} ${y1}`,
-      'data-critical': path.has(from.step) && path.has(to.step),
+      'd': `M${x0} ${y0}${x === x0 ? '' : bend(x0, x, y0)}${bend(x, x1, to.row * rowHeight - gap)}`,
+      'data-critical': path.has(to.step) && order[order.indexOf(to.step) + 1] === from.step,
     });
   };
   const card = ({step, row, column}) => h(`a.vertex.${step.state in signs ? step.state : 'pending'}`, {

@@ -54,15 +54,17 @@ export function arrange() {
     }
   }
   rows = new Map();
-  slot = lanes.length > 8 ? 18 : 26;
+  slot = lanes.length > 8 ? 18 : 28;
   let y = axis;
   for (const lane of lanes) {
-    const slots = Math.min(lane.member.slots ?? 1, 256), ends = [];
+    const slots = Math.min(lane.member.slots ?? 1, 256), ends = [], lasts = [];
     for (const box of lane.boxes.sort((a, b) => a.step.start - b.step.start)) {
       const isFree = (row, slack = 0) => (ends[row] ?? 0) <= box.step.start + slack;
       let row = before.get(box.id);
       if (!(row < slots && isFree(row))) for (row = 0; row < slots && !isFree(row);) row++;
       if (row >= slots) for (row = 0; !isFree(row, overlap);) row++;
+      if (lasts[row]) lasts[row].until = box.step.start;
+      lasts[row] = box;
       ends[row] = box.step.end ?? Infinity;
       rows.set(box.id, box.row = row);
       if (!box.step.end) lane.running++;
@@ -145,8 +147,8 @@ function paint(kind, build) {
 }
 
 function drawSteps(lane, x, left, time) {
-  for (const {step, build, row} of lane.boxes) {
-    const end = x(step.end ?? time), start = Math.max(left - 4, x(step.start));
+  for (const {step, build, row, until} of lane.boxes) {
+    const end = x(Math.min(step.end ?? time, until ?? Infinity)), start = Math.max(left - 4, x(step.start));
     if (end < left) continue;
     const box = [start, lane.y + padding + row * slot + 1, Math.max(2, end - start - 1), slot - 2];
     pen.fillStyle = paint(step.end ? 'box-fill' : 'box-live', build);
@@ -156,9 +158,9 @@ function drawSteps(lane, x, left, time) {
     pen.fillStyle = step.state === 'failed' ? colours.failed : paint('box-edge', build);
     pen.fillRect(start, box[1], Math.min(3, box[2]), box[3]);
     const sign = {failed: '✕ ', cancelled: '⊘ '}[step.state] ?? (step.end ? '' : '▶ ');
-    step.label ??= `${sign}${title(build)} · ${parts(step).command.replace(/^RUN /, '')}`;
+    step.label ??= `${sign}${title(build).split('/').pop()} · ${parts(step).command.replace(/^RUN /, '')}`;
     pen.fillStyle = colours.ink;
-    if (box[2] > 34) pen.fillText(cut(step.label, box[2] - 10, 6.3), start + 7, box[1] + slot / 2 - 0.5, box[2] - 10);
+    if (box[2] > 30) pen.fillText(cut(step.label, box[2] - 10, 6.3), start + 7, box[1] + slot / 2 - 0.5, box[2] - 10);
     hits.push({box, link: buildLink(build.ref, step.id), words: () => `${title(build)}: ${step.name}, ${duration((step.end ?? now()) - step.start)}`});
   }
   for (const {step, build} of lane.others) {
@@ -178,7 +180,7 @@ function drawArrow({pull, from, to}, x, hasLabel, isWhole) {
   const y0 = isWhole ? from.y + from.height / 2 + down * (from.height / 2 - padding - 2) : y1 - down * (head + 12);
   const x1 = x(pull.end), x0 = isWhole ? Math.min(x(pull.start), x1 - 10) : x1, neck = y1 - down * head, middle = (y0 + neck) / 2;
   pen.strokeStyle = pen.fillStyle = colours.ink;
-  pen.globalAlpha = 0.62;
+  pen.globalAlpha = hasLabel ? 0.7 : 0.45;
   pen.lineWidth = thickness;
   pen.beginPath();
   pen.moveTo(x0, y0);

@@ -9,7 +9,8 @@ export const model = {
   members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [],
   offset: 0, link: 'connecting', trouble: '', since: 0, ends: 0, onChange() {},
 };
-export const now = () => Date.now() + model.offset;
+// The node's time; it stands still while the node says nothing, and so does the picture.
+export const now = () => model.link === 'lost' ? model.lostAt : Date.now() + model.offset;
 
 const newSource = () => ({builds: new Map(), pulls: new Map(), members: new Map()});
 
@@ -48,7 +49,20 @@ function settle() {
   for (const [ref, build] of model.lost) if (model.builds.has(ref) || now() - build.isLost > lostAge) model.lost.delete(ref);
   for (const ref of hues.keys()) if (!model.builds.has(ref)) hues.delete(ref);
   for (const ref of model.builds.keys()) if (!hues.has(ref)) hues.set(ref, Math.round(255 + 137.5 * huesGiven++) % 360);
+  markFollowers();
   model.onChange();
+}
+
+// A home hears only after a second that its step follows the run of another home's; until then the later one counts as such.
+let followers = [];
+function markFollowers() {
+  for (const step of followers) step.state = 'running';
+  const keys = new Set(), running = [];
+  for (const build of model.builds.values()) {
+    if (!build.end) for (const step of build.steps.values()) if (step.state === 'running' && step.key) running.push(step);
+  }
+  followers = running.sort((a, b) => a.start - b.start).filter(step => keys.size === keys.add(step.key).size && now() - step.start < 2e3);
+  for (const step of followers) step.state = 'following';
 }
 const byName = new Intl.Collator([], {numeric: true});
 
@@ -81,8 +95,8 @@ export async function follow(signal) {
         // The least delay tells the difference of the clocks best.
         const offset = name - Date.now();
         if (isFirst || offset > model.offset || offset < model.offset - silenceLimit) model.offset = offset;
-        if (isFirst) model.since = now();
         Object.assign(model, {sources, link: 'live', trouble: ''});
+        if (isFirst) model.since = now();
         isFirst = false;
         return settle();
       }
@@ -104,7 +118,7 @@ export async function follow(signal) {
       });
     } catch (error) { model.trouble = error instanceof RangeError ? error.message : ''; }
     if (signal.aborted) return;
-    model.link = 'lost';
+    Object.assign(model, {lostAt: now(), link: 'lost'});
     model.onChange();
     await new Promise(resolve => setTimeout(resolve, retryDelay));
   }

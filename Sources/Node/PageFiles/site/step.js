@@ -39,10 +39,16 @@ function whyHere(step, build) {
     cached: 'A later step was cached, so this one needed no node.', pending: 'It is not placed before its inputs are made.',
   }[step.state];
   if (settled) return h('p', settled);
-  if (!step.candidates) return h('p', step.queued && !step.node ? 'It has no node yet.' : `${node} is the build's home, which talks to the client.`);
+  if (!step.queued) return h('p', `${node} is the build's home, which talks to the client.`);
+  if (!step.node) return h('p', 'It has no node yet.');
+  if (!step.candidates) {
+    const isBesideInput = build.steps.get(step.inputs?.[0])?.node === node;
+    return h('p', isBesideInput ? `The step before it left its layers on ${node}, and a chain of steps stays with its layers.`
+      : `No nodes were compared: it left a queue for a free slot of ${node}, or no other node could take it.`);
+  }
   const ranked = [...step.candidates].sort((a, b) => a.score - b.score), own = ranked.find(candidate => candidate.node === node);
   const next = ranked.find(candidate => candidate !== own), lead = next && own ? next.score - own.score : 0;
-  const sentence = !next ? `${node} was the only node asked: a chain of steps stays with its layers, and a node has to be in service and fit the step.`
+  const sentence = !next ? `${node} was the only node that made an offer.`
     : lead >= 50 ? `${node} promised to be done ${duration(lead)} before ${next.node}.`
     : `No node promised to be much sooner. Then the holder of the input wins, and after it the build's home.`;
   return [h('p', sentence, step.attempts > 1 && ` It was placed ${step.attempts} times, as nodes failed.`),

@@ -2,6 +2,7 @@
 
 export function duration(ms) {
   const seconds = Math.max(0, ms) / 1000, whole = Math.round(seconds);
+  if (!seconds) return '0 s';
   if (seconds < 9.95) return `${seconds.toFixed(1)} s`;
   if (whole < 60) return `${whole} s`;
   if (whole < 3600) return `${Math.floor(whole / 60)} min ${whole % 60} s`;
