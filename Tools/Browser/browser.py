@@ -8,6 +8,7 @@ import select
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 
@@ -38,6 +39,7 @@ class Browser:
         os.close(theirs_in)
         os.close(theirs_out)
         self.unread, self.count, self.session, self.faults, self.traced = bytearray(), 0, None, [], []
+        self.failed_request = None
 
     def __enter__(self):
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
@@ -67,6 +69,8 @@ class Browser:
             self.faults.append(details["exceptionDetails"].get("exception", {}).get("description"))
         elif method == "Log.entryAdded" and details["entry"]["source"] == "security":
             self.faults.append(details["entry"]["text"])
+        elif method == "Log.entryAdded":
+            self.failed_request = details["entry"]["text"]
         elif method == "Tracing.dataCollected":
             self.traced += details["value"]
         return message
@@ -85,8 +89,14 @@ class Browser:
 
     def open(self, url):
         """Loads the page anew."""
-        self.call("Page.navigate", url="about:blank")
-        self.call("Page.navigate", url=url)
+        # Chromium drops its requests, also to loopback, whenever an interface of the machine comes or goes.
+        for _ in range(10):
+            self.call("Page.navigate", url="about:blank")
+            self.call("Page.navigate", url=url)
+            self.until(lambda: self.value("location.href != 'about:blank' && document.readyState == 'complete'"), "loaded")
+            if self.value("document.getElementById('link').textContent"):
+                return
+            print(f"loading anew after {self.failed_request}", file=sys.stderr)
 
     def value(self, expression):
         """The value of JavaScript; None when it throws, or the page is just loading."""
