@@ -83,6 +83,7 @@ let package = Package(
         target("PathPatterns", in: "Sources/Values", [], settings: core),
         target("Ports", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
         target("DiskAccount", ["ClusterModel", "OCI", "Ports"]),
+        target("LiveItems", ["ClusterModel", "OCI", "Ports"]),
         target("LLB", in: "Sources/Values", ["OCI", protobuf]),
         target("SourcePolicies", in: "Sources/Values", ["LLB"]),
 
@@ -93,6 +94,7 @@ let package = Package(
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("DockerfileFrontend", ["LLB", "OCI", "PathPatterns"]),
+        target("StepInputs", ["LLB", "OCI", "Transfer", protobuf]),
         target("Provenance", ["LLB", "OCI", protobuf]),
 
         // Adapters: one foreign thing each.
@@ -148,35 +150,41 @@ let package = Package(
             "Executing", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
-                "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry", "Snapshots", "Solver",
-                "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry",
+                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "History", in: "Sources/Node",
             ["ClusterModel", "ContentStore", "Files", "Gossip", "OCI", "Peers", "Ports", "Tasks", logging]),
         target(
+            "LivePage", in: "Sources/Node",
+            ["ClusterModel", "Gossip", "LiveItems", "OCI", "Peers", "Ports", "Tasks"]),
+        target(
             "Home", in: "Sources/Node",
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
-                "Git", "Gossip", "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer", "Worker",
+                "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance",
+                "Records",
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Telemetry", "Transfer", "Worker",
                 logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",
             [
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "OCI", "Peers", "Ports",
-                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
-                "Worker", logging,
-                protobuf,
+                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI",
+                "Peers", "Ports",
+                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
-        target("Watching", in: "Sources/Node", ["HTTPServing", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
+        .target(name: "PageFiles", path: "Sources/Node/PageFiles", exclude: ["site"]),
+        target("Watching", in: "Sources/Node", ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
+        target("Why", in: "Sources/BuildKit", ["ClientProtocol", "OCI", "Ports", "StepInputs", protobuf]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",
             [
-                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports", "SourcePolicies", "Tasks",
-                "Telemetry",
+                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports",
+                "SourcePolicies", "Tasks",
+                "StepInputs", "Telemetry", "Why",
                 grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
@@ -189,7 +197,7 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "HTTPServing", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
+                "HTTPServing", "LivePage", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
                 "Provenance", "Registry", "Rootless", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
@@ -229,6 +237,7 @@ let package = Package(
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
         tests("PathPatternsTests", ["PathPatterns"]),
         tests("DiskAccountTests", ["CacheMap", "ClusterModel", "DiskAccount", "OCI", "Ports"]),
+        tests("LiveItemsTests", ["ClusterModel", "LiveItems", "OCI", "Ports"]),
         tests("FileSyncTests", ["ClientProtocol", "CLinux", "FileSync", protobuf]),
         tests("HTTP2Tests", ["HTTP2", grpcCore]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),
@@ -240,6 +249,7 @@ let package = Package(
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
+        tests("StepInputsTests", ["LLB", "OCI", "StepInputs", "Transfer", protobuf]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("TasksTests", ["Tasks"]),
         tests("TelemetryTests", ["Telemetry", "TraceExport"]),

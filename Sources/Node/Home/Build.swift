@@ -38,6 +38,8 @@ final class Build: BuildHandle {
     private let isOver = Mutex(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
     private let provenance = Mutex<[String: RecordedStatement]>([:])
+    /// Made at the end, for the build's record.
+    private let inputs = Mutex<InputRecording?>(nil)
     /// Caches that a client may name, one definition after the other.
     private static let cachesMax = 256
     /// Longest wait for a provenance that only the build's record needs.
@@ -322,7 +324,7 @@ final class Build: BuildHandle {
             await end()
             return response
         } catch {
-            await end()
+            await end(failure: "\(error)")
             throw error
         }
     }
@@ -385,7 +387,7 @@ final class Build: BuildHandle {
         }
     }
 
-    func abandon(reason: String) async { await end() }
+    func abandon(reason: String) async { await end(failure: reason) }
 
     func handOver() async {
         link.lose()
@@ -395,10 +397,10 @@ final class Build: BuildHandle {
     /// Ends the build for a reason of this node's; its client hears it.
     func stop(reason: String) async {
         stopReason.fulfil(reason)
-        await end()
+        await end(failure: reason)
     }
 
-    private func end() async {
+    private func end(failure: String? = nil) async {
         let isFirst = isOver.withLock { over in
             defer { over = true }
             return !over
@@ -406,12 +408,21 @@ final class Build: BuildHandle {
         guard isFirst else { return }
         await containers.end()
         failures.end()
+        await closeStory(failure: failure)
+        if !request.isInternal {
+            let recording = await InputRecording(of: self)
+            inputs.withLock { $0 = recording }
+        }
         await node.solver.end(request.reference)
         node.madeInputs.forget(request.reference)
         blobs.end()
         progress.closeOpenVertices()
         progress.log.end()
         await onEnd(self)
+    }
+
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
+        inputs.withLock { $0.take() }?.recorded(masks)
     }
 
     func events() -> AsyncStream<BuildEvent> { progress.log.events() }

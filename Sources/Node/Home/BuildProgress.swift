@@ -1,9 +1,11 @@
 internal import ClusterModel
 internal import Foundation
 internal import LLB
+internal import LiveItems
 internal import OCI
 internal import Ports
 internal import Solver
+internal import StepInputs
 internal import Synchronization
 internal import Telemetry
 
@@ -14,7 +16,10 @@ final class BuildProgress: Sendable {
         var order: [Digest] = []
         var reports: [Digest: BuildReport.Vertex] = [:]
         var exportMoved = MovedBytes()
+        var notes = StoryNotes()
     }
+
+    private static let linkPrefix = "[live] "
 
     let log = EventLog()
     let started: Int64
@@ -32,6 +37,7 @@ final class BuildProgress: Sendable {
                 guard state.vertices[vertex.digest] == nil else { return false }
                 state.vertices[vertex.digest] = progress
                 state.order.append(vertex.digest)
+                state.notes.note(vertex)
                 return true
             }
             if isNew { log.append(.vertex(progress)) }
@@ -69,6 +75,9 @@ final class BuildProgress: Sendable {
         complete(digest, isCached: false)
     }
 
+    /// Shows the address of the build's page as a vertex: the only kind of line that all clients show in its place.
+    func show(link: String) async { try? await around(Self.linkPrefix + link) { _ in } }
+
     func begin(_ digest: Digest, at time: Int64 = UnixTime.now()) {
         change(digest) {
             guard $0.started == nil || $0.completed != nil else { return false }
@@ -88,6 +97,15 @@ final class BuildProgress: Sendable {
             $0.completed = now
             $0.isCached = isCached
             $0.error = error
+            return true
+        }
+    }
+
+    /// Shows which node runs a vertex.
+    func place(_ digest: Digest, on node: String) {
+        change(digest) {
+            guard $0.node != node else { return false }
+            $0.node = node
             return true
         }
     }
@@ -126,6 +144,18 @@ final class BuildProgress: Sendable {
         state.withLock { $0.reports[digest] = vertex }
     }
 
+    /// What became of a vertex, and at which node.
+    func outcome(of digest: Digest) -> (StepRecord.Outcome, String) {
+        let (vertex, report) = state.withLock { ($0.vertices[digest], $0.reports[digest]) }
+        let node = report?.node ?? ""
+        guard let vertex, vertex.completed != nil, !vertex.error.hasSuffix("context canceled") else {
+            return (.unfinished, node)
+        }
+        guard vertex.error.isEmpty else { return (.failed, node) }
+        guard !vertex.isCached else { return (.cached, node) }
+        return (report?.outcome == .loaded ? .read : report?.outcome == .merged ? .shared : .ran, node)
+    }
+
     func addExport(_ moved: MovedBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
 
     /// `name` is what a node is called.
@@ -138,6 +168,31 @@ final class BuildProgress: Sendable {
         }
         for peer in report.moved.served.keys { report.servers[peer] = name(peer) }
         return report
+    }
+
+    @discardableResult
+    func changeStory<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
+        state.withLock { body(&$0.notes) }
+    }
+
+    /// The build for the live page; `summary` has what the request says.
+    func story(_ summary: BuildStory.Summary) -> BuildStory {
+        var story = BuildStory(summary, steps: [])
+        state.withLock { state in
+            (story.summary.ended, story.summary.error) = (state.notes.ended, state.notes.failure)
+            for digest in state.order {
+                guard let vertex = state.vertices[digest], !vertex.name.hasPrefix(Self.linkPrefix) else { continue }
+                story.summary.total += 1
+                if vertex.completed != nil { story.summary.completed += 1 }
+                if vertex.isCached { story.summary.cached += 1 }
+                guard story.steps.count < BuildStory.stepsMax else { continue }
+                story.steps.append(
+                    StepStory(
+                        vertex, kind: state.notes.kinds[digest] ?? .other, report: state.reports[digest],
+                        trail: state.notes.trails[digest] ?? StepTrail()))
+            }
+        }
+        return story
     }
 
     func view(reference: String, home: String) -> BuildView {

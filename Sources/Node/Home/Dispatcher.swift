@@ -4,6 +4,7 @@ internal import Executing
 internal import Gossip
 internal import Images
 internal import LLB
+internal import LiveItems
 internal import Logging
 internal import OCI
 internal import Peers
@@ -76,6 +77,10 @@ struct Dispatcher: Sendable {
     let gate = DispatchGate()
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        var trail = StepTrail()
+        (trail.build, trail.key, trail.queued) = (work.build, work.assignment.key.digest, UnixTime.now())
+        trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        work.feed.changeTrail { $0 = trail }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -170,6 +175,7 @@ struct Dispatcher: Sendable {
     }
 
     private func report(_ decision: PlacementDecision, of work: Work) {
+        if !dialer.livePeers.isEmpty { work.feed.place(on: dialer.name(of: decision.node)) }
         work.feed.changeReport { report in
             report.node = dialer.name(of: decision.node)
             report.attempts = work.assignment.excluded.count + 1
@@ -247,6 +253,7 @@ struct Dispatcher: Sendable {
                 $0.moved = moved
             }
             let holder = record.result.holders.first ?? node
+            if merged, holder != node { work.feed.place(on: dialer.name(of: holder)) }
             return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }
@@ -254,7 +261,10 @@ struct Dispatcher: Sendable {
     private func observer(of work: Work) -> Execution.Observer {
         let feed = work.feed
         return Execution.Observer(
-            started: { feed.begin() }, log: { feed.log($0, $1) },
+            started: {
+                feed.changeTrail { $0.ran = UnixTime.now() }
+                feed.begin()
+            }, log: { feed.log($0, $1) },
             progress: { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) })
     }
 }

@@ -65,6 +65,8 @@ actor Placer {
 
     /// The seconds of those coarse names that this node knows.
     func known(_ names: [String]) -> [String: Double] { queue.known(names) }
+    /// The time that steps of this name took before; nil when none has run for this home.
+    func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
 
     /// Learns how fast content comes from outside the cluster.
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }

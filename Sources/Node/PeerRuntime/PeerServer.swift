@@ -5,6 +5,7 @@ internal import Executing
 internal import Foundation
 internal import History
 internal import Home
+internal import LivePage
 internal import Logging
 internal import OCI
 internal import Peers
@@ -38,6 +39,7 @@ struct PeerServer: Sendable {
     let copies: ContextCopies
     let times: StepTimes
     let history: HistoryServer
+    let live: LiveNode
     let logger: Logger
     /// A call that is for a build names it, and finds the queue of spans here.
     private let scope: BuildScope
@@ -45,7 +47,7 @@ struct PeerServer: Sendable {
 
     init(
         stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: HomeParts, history: HistoryServer,
-        drain: NodeDrain, spans: SpanQueue?, logger: Logger
+        live: LiveNode, drain: NodeDrain, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
@@ -59,6 +61,7 @@ struct PeerServer: Sendable {
         (copies, times) = (home.copies, home.times)
         self.history = history
         scope = BuildScope(build: "", spans: spans)
+        self.live = live
         self.logger = logger
     }
 
@@ -108,6 +111,7 @@ struct PeerServer: Sendable {
         case .keys: try await keys.serve(stream)
         case .mounts: try await executing.mounts.serve(stream, from: peer) { cluster.isDraining }
         case .history: try await history.serve(stream)
+        case .live: try await live.serve(stream)
         case .directories: try await copies.serve(stream, from: peer)
         case .usage: try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
         }

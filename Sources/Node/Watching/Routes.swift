@@ -1,6 +1,7 @@
 package import HTTPServing
+internal import LivePage
 package import PeerRuntime
-internal import Ports
+package import Ports
 
 /// Says which part of a node answers a path of its HTTP port.
 package struct Routes: Sendable {
@@ -11,11 +12,13 @@ package struct Routes: Sendable {
 
     private let node: Node
     private let metrics: NodeMetrics
+    private let page: PageRoutes
 
-    /// Nothing runs until somebody asks.
-    package init(node: Node) {
+    /// `records` are the builds that the live page shows after their end.
+    package init(node: Node, records: any RecordedBuilds) {
         self.node = node
         metrics = NodeMetrics(node)
+        page = PageRoutes(cluster: node.live.cluster, records: records)
     }
 
     /// The response to a request that the server has let in.
@@ -24,7 +27,7 @@ package struct Routes: Sendable {
         case "/livez": return .text("ok")
         case "/readyz": return node.door.refusal == nil ? .text("ok") : .text("draining", status: 503)
         case "/metrics": return await metrics.response()
-        default: return .text("this node has nothing at this path", status: 404)
+        default: return await page.answer(request) ?? .text("this node has nothing at this path", status: 404)
         }
     }
 }

@@ -2,6 +2,7 @@ internal import BuildKitAPI
 internal import DiskAccount
 internal import Foundation
 internal import HTTPServing
+internal import LivePage
 internal import Logging
 internal import PeerRuntime
 
@@ -23,7 +24,7 @@ extension NodeCommand {
                 parameters, addresses: configuration.apiAddresses, inherited: inherited, tls: configuration.apiTLS,
                 logger: logger)
             let web: HTTPServer?
-            do { web = try port?.serve(service.node, logger: logger) } catch {
+            do { web = try port?.serve(service, logger: logger) } catch {
                 await service.stop(grace: .zero)
                 throw error
             }
@@ -69,7 +70,7 @@ final class RunningNode: Sendable {
         do {
             let server = try APIServer(
                 addresses: addresses, inherited: inherited, tls: tls, backend: node.builds, cache: node,
-                history: node.history, cluster: node, running: node.history, door: node.door,
+                history: node.history, cluster: node, running: node.history, live: node.live.cluster, door: node.door,
                 telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans), logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")

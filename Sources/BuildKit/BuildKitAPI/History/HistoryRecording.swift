@@ -93,7 +93,9 @@ final class HistoryRecording: Sendable {
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
         let status = error.map { RecordedError.status(of: $0) }
         await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
+        await part("its steps", &draft) { try self.addStory(to: &$0) }
         if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
+        await part("the inputs of its steps", &draft) { try self.addInputs(to: &$0) }
         await part("its image", &draft) { try await self.addImages(to: &$0) }
         if let result { await part("its provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
         do {
@@ -184,11 +186,27 @@ final class HistoryRecording: Sendable {
         draft.record.trace = draft.add(try write(spans), BuildTrace.mediaType)
     }
 
+    private func addStory(to draft: inout Draft) throws {
+        guard let blob = try build.storyText.map(write) else { return }
+        draft.add(blob)
+        draft.record.exporterResponse[BuildRecords.storyKey] = blob.digest.description
+    }
+
     private func add(_ status: Google_Rpc_Status, to draft: inout Draft) throws {
         draft.record.externalError = draft.add(try write(try status.serializedBytes()), RecordedError.mediaType)
         draft.record.error = status
         // They are in the blob.
         draft.record.error.details = []
+    }
+
+    private func addInputs(to draft: inout Draft) throws {
+        let masks = RecordedInputs.Masks(
+            isSecret: { RecordedAttributes.isSecret($0) }, withoutLogins: { RecordedAttributes.withoutLogins($0) })
+        guard let inputs = build.recordInputs(masks) else { return }
+        let blob = try write(inputs.bytes)
+        draft.add(blob)
+        draft.record.exporterResponse[RecordedInputs.key] =
+            ([blob.digest.description] + inputs.likeness).joined(separator: " ")
     }
 
     /// Each exporter that made an image says which.

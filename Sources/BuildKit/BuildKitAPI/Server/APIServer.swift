@@ -21,6 +21,9 @@ package final class APIServer: Sendable {
     /// The addresses served, with their real ports.
     package let addresses: [APIAddress]
 
+    /// The builds of all nodes, for the live page.
+    package let records: any RecordedBuilds
+
     private let sockets: [ListeningSocket]
     private let servers: [GRPCServer<HTTP2ServerTransport>]
     private let shutdown: ServerShutdown
@@ -34,7 +37,7 @@ package final class APIServer: Sendable {
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(), logger: Logger
+        live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(), logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []
@@ -61,9 +64,10 @@ package final class APIServer: Sendable {
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(door: door),
             ClusterService(cluster: cluster),
-            BuildsService(history: history, own: builds, cluster: running, door: door, shutdown: shutdown),
+            BuildsService(history: history, own: builds, cluster: running, live: live, door: door, shutdown: shutdown),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
+        records = BuildRecords(history: history, running: running ?? builds)
         running?.include(builds, at: sockets.map(\.address.description))
         self.builds = builds
         self.shutdown = shutdown

@@ -25,6 +25,10 @@ final class NodeDrain: Sendable {
     private let executing: ExecutionParts
     private let builds: OwnBuilds
     private let isStopping = Atomic(false)
+    private let words = Mutex<String?>(nil)
+
+    /// How far the last drain has come, for the live page.
+    var lastWords: String? { words.withLock(\.self) }
 
     init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: OwnBuilds)
     {
@@ -58,9 +62,15 @@ final class NodeDrain: Sendable {
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
             dialer: peers.cluster)
         let limit = limit ?? self.limit
+        words.withLock { $0 = nil }
         let mounts = MountGiver(executing.mounts)
         let (sight, isLate) = try await follow(limit, giver, mounts, tell)
-        try await tell(await DrainWords(node: name, sight, giver, mounts).last(after: isLate ? limit : nil))
+        try await tell(noted(await DrainWords(node: name, sight, giver, mounts).last(after: isLate ? limit : nil)))
+    }
+
+    private func noted(_ news: DrainNews) -> DrainNews {
+        words.withLock { $0 = news.text }
+        return news
     }
 
     private enum Wakening { case look, passEnded }
@@ -93,7 +103,7 @@ final class NodeDrain: Sendable {
                 }
                 if .now - told >= Self.newsPeriod {
                     told = .now
-                    try await tell(await DrainWords(node: name, sight, giver, mounts).underWay)
+                    try await tell(noted(await DrainWords(node: name, sight, giver, mounts).underWay))
                 }
                 if wakening == .look {
                     group.addTask {
