@@ -165,7 +165,8 @@ let package = Package(
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
                 "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance",
                 "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Telemetry", "Transfer", "Worker",
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Telemetry", "Transfer",
+                "Worker",
                 logging, protobuf,
             ]),
         target(
@@ -174,10 +175,13 @@ let package = Package(
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
                 "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI",
                 "Peers", "Ports",
-                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
+                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
+                "Worker", logging, protobuf,
             ]),
         .target(name: "PageFiles", path: "Sources/Node/PageFiles", exclude: ["site"]),
-        target("Watching", in: "Sources/Node", ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
+        target(
+            "Watching", in: "Sources/Node",
+            ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
         target("Why", in: "Sources/BuildKit", ["ClientProtocol", "OCI", "Ports", "StepInputs", protobuf]),
         target(
             "BuildKitAPI", in: "Sources/BuildKit",

@@ -178,7 +178,9 @@ package struct QueueRelief: Sendable {
     }
 
     private func moveToShorterWait(_ step: Step, _ offers: [Candidate]) -> [Effect] {
-        let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + Placement.linkToll) * offer.pullSeconds }
+        let start = { (offer: Candidate) in
+            (offer.waitSeconds ?? .infinity) + (1 + Placement.linkToll) * offer.pullSeconds
+        }
         guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + Self.gainSecondsMin <= here

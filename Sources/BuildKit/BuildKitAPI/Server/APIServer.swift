@@ -37,7 +37,8 @@ package final class APIServer: Sendable {
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(), logger: Logger
+        live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(),
+        logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
         var sockets: [ListeningSocket] = []

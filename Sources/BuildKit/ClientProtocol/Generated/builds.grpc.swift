@@ -35,6 +35,19 @@ package enum Peerbuild_V1_Builds: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "Watch" metadata.
+        package enum Watch: Sendable {
+            /// Request type for "Watch".
+            package typealias Input = Peerbuild_V1_WatchRequest
+            /// Response type for "Watch".
+            package typealias Output = Peerbuild_V1_WatchNews
+            /// Descriptor for "Watch".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Watch",
+                type: .serverStreaming
+            )
+        }
         /// Namespace for "Attach" metadata.
         package enum Attach: Sendable {
             /// Request type for "Attach".
@@ -61,11 +74,26 @@ package enum Peerbuild_V1_Builds: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "Why" metadata.
+        package enum Why: Sendable {
+            /// Request type for "Why".
+            package typealias Input = Peerbuild_V1_WhyRequest
+            /// Response type for "Why".
+            package typealias Output = Peerbuild_V1_WhyResponse
+            /// Descriptor for "Why".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Why",
+                type: .unary
+            )
+        }
         /// Descriptors for all methods in the "peerbuild.v1.Builds" service.
         package static let descriptors: [GRPCCore.MethodDescriptor] = [
             HandOver.descriptor,
+            Watch.descriptor,
             Attach.descriptor,
-            Cancel.descriptor
+            Cancel.descriptor,
+            Why.descriptor
         ]
     }
 }
@@ -110,6 +138,24 @@ extension Peerbuild_V1_Builds {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_HandOverResponse>
 
+        /// Handle the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_WatchRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WatchNews` messages.
+        func watch(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WatchRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>
+
         /// Handle the "Attach" method.
         ///
         /// > Source IDL Documentation:
@@ -145,6 +191,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_CancelRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_CancelResponse>
+
+        /// Handle the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_WhyRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WhyResponse` messages.
+        func why(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhyRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse>
     }
 
     /// Service protocol for the "peerbuild.v1.Builds" service.
@@ -172,6 +236,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.ServerRequest<Peerbuild_V1_HandOverRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_HandOverResponse>
+
+        /// Handle the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WatchNews` messages.
+        func watch(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_WatchRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>
 
         /// Handle the "Attach" method.
         ///
@@ -208,6 +290,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.ServerRequest<Peerbuild_V1_CancelRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_CancelResponse>
+
+        /// Handle the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_WhyResponse` message.
+        func why(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_WhyRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>
     }
 
     /// Simple service protocol for the "peerbuild.v1.Builds" service.
@@ -233,6 +333,25 @@ extension Peerbuild_V1_Builds {
             request: Peerbuild_V1_HandOverRequest,
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_HandOverResponse
+
+        /// Handle the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_WatchRequest` message.
+        ///   - response: A response stream of `Peerbuild_V1_WatchNews` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        func watch(
+            request: Peerbuild_V1_WatchRequest,
+            response: GRPCCore.RPCWriter<Peerbuild_V1_WatchNews>,
+            context: GRPCCore.ServerContext
+        ) async throws
 
         /// Handle the "Attach" method.
         ///
@@ -270,6 +389,24 @@ extension Peerbuild_V1_Builds {
             request: Peerbuild_V1_CancelRequest,
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_CancelResponse
+
+        /// Handle the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_WhyRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_WhyResponse` to respond with.
+        func why(
+            request: Peerbuild_V1_WhyRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_WhyResponse
     }
 }
 
@@ -283,6 +420,17 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_HandOverResponse>(),
             handler: { request, context in
                 try await self.handOver(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Watch.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchNews>(),
+            handler: { request, context in
+                try await self.watch(
                     request: request,
                     context: context
                 )
@@ -310,6 +458,17 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
                 )
             }
         )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Why.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhyRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhyResponse>(),
+            handler: { request, context in
+                try await self.why(
+                    request: request,
+                    context: context
+                )
+            }
+        )
     }
 }
 
@@ -325,6 +484,17 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
             context: context
         )
         return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func watch(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WatchRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews> {
+        let response = try await self.watch(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return response
     }
 
     package func attach(
@@ -348,6 +518,17 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
         )
         return GRPCCore.StreamingServerResponse(single: response)
     }
+
+    package func why(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhyRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse> {
+        let response = try await self.why(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
 }
 
 // Default implementation of methods from 'ServiceProtocol'.
@@ -363,6 +544,23 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
                 context: context
             ),
             metadata: [:]
+        )
+    }
+
+    package func watch(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_WatchRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews> {
+        return GRPCCore.StreamingServerResponse<Peerbuild_V1_WatchNews>(
+            metadata: [:],
+            producer: { writer in
+                try await self.watch(
+                    request: request.message,
+                    response: writer,
+                    context: context
+                )
+                return [:]
+            }
         )
     }
 
@@ -389,6 +587,19 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_CancelResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_CancelResponse>(
             message: try await self.cancel(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func why(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_WhyRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>(
+            message: try await self.why(
                 request: request.message,
                 context: context
             ),
@@ -427,6 +638,29 @@ extension Peerbuild_V1_Builds {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_HandOverResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_HandOverResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WatchRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchNews` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func watch<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WatchRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchNews>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "Attach" method.
@@ -474,6 +708,29 @@ extension Peerbuild_V1_Builds {
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_CancelResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
+
+        /// Call the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WhyRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WhyResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func why<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WhyRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhyResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
     }
 
     /// Generated client for the "peerbuild.v1.Builds" service.
@@ -519,6 +776,38 @@ extension Peerbuild_V1_Builds {
             try await self.client.unary(
                 request: request,
                 descriptor: Peerbuild_V1_Builds.Method.HandOver.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "Watch" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Shows all that goes on in the cluster, then each change.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WatchRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WatchNews` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func watch<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WatchRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WatchNews>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.serverStreaming(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Watch.descriptor,
                 serializer: serializer,
                 deserializer: deserializer,
                 options: options,
@@ -591,6 +880,40 @@ extension Peerbuild_V1_Builds {
                 onResponse: handleResponse
             )
         }
+
+        /// Call the "Why" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Tells why steps of a build that has ended were not cached.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WhyRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WhyResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func why<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WhyRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhyResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Why.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
     }
 }
 
@@ -621,6 +944,33 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_HandOverRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_HandOverResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Watch" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Shows all that goes on in the cluster, then each change.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_WatchRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func watch<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+    ) async throws -> Result where Result: Sendable {
+        try await self.watch(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WatchRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WatchNews>(),
             options: options,
             onResponse: handleResponse
         )
@@ -681,6 +1031,35 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             onResponse: handleResponse
         )
     }
+
+    /// Call the "Why" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Tells why steps of a build that has ended were not cached.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_WhyRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func why<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.why(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhyRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhyResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
 }
 
 // Helpers providing sugared APIs for 'ClientProtocol' methods.
@@ -713,6 +1092,37 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             metadata: metadata
         )
         return try await self.handOver(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Watch" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Shows all that goes on in the cluster, then each change.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func watch<Result>(
+        _ message: Peerbuild_V1_WatchRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_WatchNews>) async throws -> Result
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_WatchRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.watch(
             request: request,
             options: options,
             onResponse: handleResponse
@@ -777,6 +1187,39 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             metadata: metadata
         )
         return try await self.cancel(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Why" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Tells why steps of a build that has ended were not cached.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func why<Result>(
+        _ message: Peerbuild_V1_WhyRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_WhyRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.why(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -191,6 +191,9 @@ package nonisolated struct Peerbuild_Peer_V1_CopyOffer: Sendable {
 
   package var name: String = String()
 
+  /// The copy is not worth more than so many bytes of layers that the taker lacks; 0 for no limit.
+  package var bytesMax: Int64 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -435,9 +438,21 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
 
   package var priority: Int32 = 0
 
+  /// Without it the answer has no `wait_seconds`.
+  package var outlook: Peerbuild_Peer_V1_Outlook {
+    get {_outlook ?? Peerbuild_Peer_V1_Outlook()}
+    set {_outlook = newValue}
+  }
+  /// Returns true if `outlook` has been explicitly set.
+  package var hasOutlook: Bool {self._outlook != nil}
+  /// Clears the value of `outlook`. Subsequent reads from it will return its default value.
+  package mutating func clearOutlook() {self._outlook = nil}
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _outlook: Peerbuild_Peer_V1_Outlook? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
@@ -464,6 +479,66 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
 
   /// The step would start at once in a spare slot.
   package var lendsSlot: Bool = false
+
+  /// Until the step would have a slot, by the outlooks of the steps there.
+  package var waitSeconds: Double {
+    get {_waitSeconds ?? 0}
+    set {_waitSeconds = newValue}
+  }
+  /// Returns true if `waitSeconds` has been explicitly set.
+  package var hasWaitSeconds: Bool {self._waitSeconds != nil}
+  /// Clears the value of `waitSeconds`. Subsequent reads from it will return its default value.
+  package mutating func clearWaitSeconds() {self._waitSeconds = nil}
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+
+  fileprivate var _waitSeconds: Double? = nil
+}
+
+/// Service "times": keep what these steps took, and say what those take. Steps go by their coarse names; times are seconds.
+package nonisolated struct Peerbuild_Peer_V1_TimesRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var observed: Dictionary<String,Double> = [:]
+
+  package var wanted: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_TimesResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var known: Dictionary<String,Double> = [:]
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// The times that a home expects of a step, in seconds.
+package nonisolated struct Peerbuild_Peer_V1_Outlook: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var seconds: Double = 0
+
+  /// From the start of the step to the end of its build.
+  package var chainSeconds: Double = 0
+
+  /// Of all steps of its build whose times are known.
+  package var buildSeconds: Double = 0
+
+  package var small: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -493,7 +568,8 @@ package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
   fileprivate var _chain: Peerbuild_Peer_V1_Chain? = nil
 }
 
-/// Service "execute": run one vertex. Cancelled by resetting the stream.
+/// Service "execute": run one vertex. Cancelled by resetting the stream. Any message after the request says that the build
+/// moves to another home: the step goes on as if the link had broken.
 package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -589,6 +665,21 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   package var priority: Int32 {
     get {_storage._priority}
     set {_uniqueStorage()._priority = newValue}
+  }
+
+  package var outlook: Peerbuild_Peer_V1_Outlook {
+    get {_storage._outlook ?? Peerbuild_Peer_V1_Outlook()}
+    set {_uniqueStorage()._outlook = newValue}
+  }
+  /// Returns true if `outlook` has been explicitly set.
+  package var hasOutlook: Bool {_storage._outlook != nil}
+  /// Clears the value of `outlook`. Subsequent reads from it will return its default value.
+  package mutating func clearOutlook() {_uniqueStorage()._outlook = nil}
+
+  /// For a step that ignores the cache: its key within its build, under which later homes of the build find the run.
+  package var keyInBuild: Data {
+    get {_storage._keyInBuild}
+    set {_uniqueStorage()._keyInBuild = newValue}
   }
 
   /// The caller's span as W3C Trace Context has it, and the reference of the build for the log.
@@ -1738,7 +1829,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".CopyOffer"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{4}g\u{1}bytes_max\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1753,6 +1844,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.lastUsed) }()
       case 6: try { try decoder.decodeSingularDoubleField(value: &self.cost) }()
       case 7: try { try decoder.decodeSingularStringField(value: &self.name) }()
+      case 110: try { try decoder.decodeSingularInt64Field(value: &self.bytesMax) }()
       default: break
       }
     }
@@ -1784,6 +1876,9 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
     if !self.name.isEmpty {
       try visitor.visitSingularStringField(value: self.name, fieldNumber: 7)
     }
+    if self.bytesMax != 0 {
+      try visitor.visitSingularInt64Field(value: self.bytesMax, fieldNumber: 110)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1795,6 +1890,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
     if lhs.lastUsed != rhs.lastUsed {return false}
     if lhs.cost != rhs.cost {return false}
     if lhs.name != rhs.name {return false}
+    if lhs.bytesMax != rhs.bytesMax {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -2167,7 +2263,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}group\0\u{1}priority\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}group\0\u{1}priority\0\u{2}\u{1d}outlook\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2179,12 +2275,17 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
       case 70: try { try decoder.decodeSingularStringField(value: &self.group) }()
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
+      case 100: try { try decoder.decodeSingularMessageField(value: &self._outlook) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
     if !self.layers.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.layers, fieldNumber: 1)
     }
@@ -2197,6 +2298,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.priority != 0 {
       try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
     }
+    try { if let v = self._outlook {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -2205,6 +2309,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if lhs.primary != rhs.primary {return false}
     if lhs.group != rhs.group {return false}
     if lhs.priority != rhs.priority {return false}
+    if lhs._outlook != rhs._outlook {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -2212,7 +2317,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}5seeks_slots\0\u{4}\u{a}lends_slot\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}5seeks_slots\0\u{4}\u{a}lends_slot\0\u{4}\u{1e}wait_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2229,12 +2334,17 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 7: try { try decoder.decodeSingularDoubleField(value: &self.speed) }()
       case 60: try { try decoder.decodeSingularBoolField(value: &self.seeksSlots) }()
       case 70: try { try decoder.decodeSingularBoolField(value: &self.lendsSlot) }()
+      case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
     if self.slots != 0 {
       try visitor.visitSingularUInt32Field(value: self.slots, fieldNumber: 1)
     }
@@ -2262,6 +2372,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.lendsSlot != false {
       try visitor.visitSingularBoolField(value: self.lendsSlot, fieldNumber: 70)
     }
+    try { if let v = self._waitSeconds {
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 100)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -2275,6 +2388,117 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.speed != rhs.speed {return false}
     if lhs.seeksSlots != rhs.seeksSlots {return false}
     if lhs.lendsSlot != rhs.lendsSlot {return false}
+    if lhs._waitSeconds != rhs._waitSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_TimesRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".TimesRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}observed\0\u{1}wanted\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: &self.observed) }()
+      case 2: try { try decoder.decodeRepeatedStringField(value: &self.wanted) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.observed.isEmpty {
+      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: self.observed, fieldNumber: 1)
+    }
+    if !self.wanted.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.wanted, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_TimesRequest, rhs: Peerbuild_Peer_V1_TimesRequest) -> Bool {
+    if lhs.observed != rhs.observed {return false}
+    if lhs.wanted != rhs.wanted {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_TimesResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".TimesResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}known\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: &self.known) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.known.isEmpty {
+      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: self.known, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_TimesResponse, rhs: Peerbuild_Peer_V1_TimesResponse) -> Bool {
+    if lhs.known != rhs.known {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_Outlook: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".Outlook"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularDoubleField(value: &self.seconds) }()
+      case 2: try { try decoder.decodeSingularDoubleField(value: &self.chainSeconds) }()
+      case 3: try { try decoder.decodeSingularDoubleField(value: &self.buildSeconds) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.small) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.seconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.seconds, fieldNumber: 1)
+    }
+    if self.chainSeconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.chainSeconds, fieldNumber: 2)
+    }
+    if self.buildSeconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.buildSeconds, fieldNumber: 3)
+    }
+    if self.small != false {
+      try visitor.visitSingularBoolField(value: self.small, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_Outlook, rhs: Peerbuild_Peer_V1_Outlook) -> Bool {
+    if lhs.seconds != rhs.seconds {return false}
+    if lhs.chainSeconds != rhs.chainSeconds {return false}
+    if lhs.buildSeconds != rhs.buildSeconds {return false}
+    if lhs.small != rhs.small {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -2321,7 +2545,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}2traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2341,6 +2565,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _shunned: [UInt64] = []
     var _priority: Int32 = 0
+    var _outlook: Peerbuild_Peer_V1_Outlook? = nil
+    var _keyInBuild: Data = Data()
     var _traceparent: String = String()
     var _reference: String = String()
 
@@ -2370,6 +2596,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _movable = source._movable
       _shunned = source._shunned
       _priority = source._priority
+      _outlook = source._outlook
+      _keyInBuild = source._keyInBuild
       _traceparent = source._traceparent
       _reference = source._reference
     }
@@ -2407,6 +2635,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
         case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
+        case 100: try { try decoder.decodeSingularMessageField(value: &_storage._outlook) }()
+        case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
         case 120: try { try decoder.decodeSingularStringField(value: &_storage._traceparent) }()
         case 121: try { try decoder.decodeSingularStringField(value: &_storage._reference) }()
         default: break
@@ -2417,6 +2647,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
     try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
       if !_storage._build.isEmpty {
         try visitor.visitSingularStringField(value: _storage._build, fieldNumber: 1)
       }
@@ -2468,6 +2702,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._priority != 0 {
         try visitor.visitSingularSInt32Field(value: _storage._priority, fieldNumber: 70)
       }
+      try { if let v = _storage._outlook {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
+      } }()
+      if !_storage._keyInBuild.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 110)
+      }
       if !_storage._traceparent.isEmpty {
         try visitor.visitSingularStringField(value: _storage._traceparent, fieldNumber: 120)
       }
@@ -2500,6 +2740,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}
         if _storage._priority != rhs_storage._priority {return false}
+        if _storage._outlook != rhs_storage._outlook {return false}
+        if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
         if _storage._traceparent != rhs_storage._traceparent {return false}
         if _storage._reference != rhs_storage._reference {return false}
         return true
