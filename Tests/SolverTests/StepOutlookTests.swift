@@ -30,7 +30,7 @@ import Testing
         world.send(.expected(build: "b", [first.vertex: 1, known.vertex: 5]))
         let id = VertexID(digest: first.vertex)
         #expect(
-            world.solver.outlook(of: id) == StepOutlook(seconds: 1, chainSeconds: 31, buildSeconds: 6, isSmall: true))
+            world.solver.outlook(of: id) == StepOutlook(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
         // A keeper answers.
         world.send(.expected(build: "b", [new.vertex: 8]))
         #expect(world.solver.outlook(of: id) == StepOutlook(seconds: 1, chainSeconds: 9, buildSeconds: 14))
@@ -41,7 +41,7 @@ import Testing
         let small = step("small", chain: 1, isSmall: true)
         #expect(order([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
         #expect(order([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
-        #expect(order([short] + Array(repeating: long, count: 200)).prefix(66).contains(0))
+        #expect(order([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
     }
 
     @Test func `a step expects to wait for the running one and for those that are more urgent`() {
@@ -55,12 +55,13 @@ import Testing
         #expect(waits == [26, 16, 26])
     }
 
-    @Test func `all homes ask the same keeper, each once`() {
+    @Test func `all homes ask the same keeper, each once`() throws {
         let peers = (1...9).map { PeerID(rawValue: $0) }
         var keepers = TimeKeepers()
         let asked = (0..<2).map { _ in
             keepers.questions(for: ["make"], home: PeerID(rawValue: 77), peers: peers).map(\.keeper)
         }
-        #expect(asked == [[TimeKeepers.keeper(of: "make", among: peers.reversed() + [PeerID(rawValue: 77)])], []])
+        let keeper = try #require(TimeKeepers.keeper(of: "make", among: peers.reversed()))
+        #expect(asked == [[keeper], []])
     }
 }

@@ -42,8 +42,9 @@ struct BuildForecast: Sendable {
 
     func outlook(of id: VertexID) -> StepOutlook? {
         guard let step = steps[id] else { return nil }
+        // Few new steps are as long as their chains allow for: a queue expects a fifth of that.
         return StepOutlook(
-            seconds: step.seconds ?? Placement.runSecondsDefault, chainSeconds: chains[id] ?? 0,
+            seconds: step.seconds ?? StepOutlook.unseenSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
             isSmall: knownSeconds + Double(unseen) * Placement.runSecondsDefault <= StepOutlook.smallSecondsMax)
     }

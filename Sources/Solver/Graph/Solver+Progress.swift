@@ -186,7 +186,8 @@ extension Solver {
                     vertex: vertex.id, segment: segment, key: key, aliases: aliases, inputs: inputs,
                     node: segmentNodes[segment], excluded: vertex.excluded, rest: rest,
                     sideInputs: rest.dropFirst().flatMap { sideInputs(of: $0) },
-                    ignoresCache: vertex.ignoresCache || vertex.shunsRecords || vertex.resultsLost > Self.resultsSoughtMax,
+                    ignoresCache: vertex.ignoresCache || vertex.shunsRecords
+                        || vertex.resultsLost > Self.resultsSoughtMax,
                     seeksDevices: vertex.seeksDevices)))
         if case .offered(let seconds) = vertex.fallback { effects.append(.limit(vertex.id, seconds: seconds)) }
     }

@@ -94,7 +94,9 @@ extension Candidate {
         candidate.running = max(running, min(slots, given))
         candidate.queued = max(queued, given - slots)
         let unseen = candidate.running + candidate.queued - running - queued
-        candidate.waitSeconds = waitSeconds.map { $0 + Double(unseen) * Placement.runSecondsDefault / Double(max(1, slots)) }
+        candidate.waitSeconds = waitSeconds.map {
+            $0 + Double(unseen) * Placement.runSecondsDefault / Double(max(1, slots))
+        }
         return candidate
     }
 }

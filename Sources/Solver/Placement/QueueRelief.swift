@@ -106,7 +106,9 @@ package struct QueueRelief: Sendable {
             guard let (step, asked) = offered else {
                 let asked = nodes
                 noteLoads(offers)
-                return nodes.isEmpty ? compareWaits(with: asked, at: now) : askForNextStep(at: now)
+                guard !nodes.isEmpty else { return compareWaits(with: asked, at: now) }
+                steps = steps.sorted { $0.outlook?.urgency ?? 0 > $1.outlook?.urgency ?? 0 }[...]
+                return askForNextStep(at: now)
             }
             return move(step, offers, of: asked, at: now) + askForNextStep(at: now)
         }
@@ -178,7 +180,9 @@ package struct QueueRelief: Sendable {
     }
 
     private func moveToShorterWait(_ step: Step, _ offers: [Candidate]) -> [Effect] {
-        let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + Placement.linkToll) * offer.pullSeconds }
+        let start = { (offer: Candidate) in
+            (offer.waitSeconds ?? .infinity) + (1 + Placement.linkToll) * offer.pullSeconds
+        }
         guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + Self.gainSecondsMin <= here

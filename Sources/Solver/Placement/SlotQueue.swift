@@ -53,8 +53,8 @@ package struct SlotQueue: Sendable {
     static let accountLife = Duration.seconds(60)
 
     /// A step is one turn ahead for each so many seconds of its chain, and `leadMax` turns at most.
-    private static let secondsPerTurn = 4.0
-    private static let leadMax = 64.0
+    private static let secondsPerTurn = 1.0
+    private static let leadMax = 256.0
     /// Small builds go first so many times in a row; then another one does.
     package static let smallStreakMax = 4
     /// From so many builds on a node on, those that are known to be large leave the spare slots to the small ones.
@@ -148,7 +148,9 @@ package struct SlotQueue: Sendable {
     /// The seconds until a step that came now would have a slot, if steps take as long as their homes expect.
     ///
     /// `arriving` steps will be in line before it. `isWaiting`: it is in this queue already. Priorities, turns and memory are left out.
-    package func expectedWait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool = false, at now: MonotonicInstant) -> Double {
+    package func expectedWait(
+        of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool = false, at now: MonotonicInstant
+    ) -> Double {
         var rests = running.values.map { other in
             let (expected, run) = (other.request.outlook?.seconds ?? 0, (now - other.since).inSeconds)
             // A step that is overdue may go on for long.
@@ -323,7 +325,8 @@ package struct SlotQueue: Sendable {
             let size = max(used.inSeconds, step.request.outlook?.buildSeconds ?? 0)
             return Lender(
                 priority: step.request.priority, big: isBig ? (account.running, used) : nil,
-                borrowerSecondsMax: isCrowded ? max(StepOutlook.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
+                borrowerSecondsMax: isCrowded
+                    ? max(StepOutlook.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
         }
     }
 }

@@ -5,7 +5,7 @@ package struct StepOutlook: Hashable, Sendable {
     /// A week: longer times change no decision, and sums stay finite whatever a peer says.
     package static let secondsMax = 604_800.0
     /// A step that the home has not seen counts so long in a chain: it may be long, and then it has to begin early.
-    static let unseenSeconds = 30.0
+    static let unseenSeconds = 50.0
     /// A build is small up to this much work, with `Placement.runSecondsDefault` for each step that is new.
     static let smallSecondsMax = 10.0
 

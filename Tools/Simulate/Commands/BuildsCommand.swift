@@ -24,7 +24,8 @@ struct BuildsCommand: ParsableCommand {
     @Option(help: "Slots of each node, 1 to 256.") var slots = 2
     @Option(help: "Builds of each seed, 1 to 65,535.") var builds = 50
     @Option(help: "Seeds, as 7 or 1..20.") var seeds = SeedRange(1...1)
-    @Flag(help: "Add joins, drains, partitions, broken and slow links, full disks and nodes that refuse.") var faults = false
+    @Flag(help: "Add joins, drains, partitions, broken and slow links, full disks and nodes that refuse.") var faults =
+        false
     @Option(help: "Builds and faults instead of the seed's, as a failed run prints them.") var script: BuildScript?
     @Flag(inversion: .prefixedNo, help: "Run each seed with random placement too.") var random = true
     @Flag(inversion: .prefixedNo, help: "Let the builds have run before, so that homes know the times of most steps.")

@@ -44,7 +44,8 @@ final class BuildAudit {
         world.outcome.executions += 1
         if runs[run.key] != nil { world.outcome.repeats += 1 }
         // A result that has grown from a lost one is made anew although it is there.
-        for earlier in run.first.assignment.ignoresCache && world.hasOtherFaults(than: .slow) ? [] : runs[run.key] ?? [] {
+        for earlier in run.first.assignment.ignoresCache && world.hasOtherFaults(than: .slow) ? [] : runs[run.key] ?? []
+        {
             let isThere = earlier.phase != .over || earlier.made != nil && earlier.node.store.record(of: run.key) != nil
             let involved = [earlier.node, run.node] + (earlier.arbiters + run.arbiters).map { world[$0] }
             guard isThere, involved.allSatisfy({ $0.disturbedUntil < min(earlier.since, run.since) }) else { continue }
@@ -58,7 +59,8 @@ final class BuildAudit {
         world.outcome.drains += 1
         let others = world.nodes.filter { $0 !== node && $0.isUp }
         guard !isLate, !others.isEmpty, !world.hasOtherFaults(than: .drain) else { return }
-        for key in node.store.results.map(\.canonicalKey) where !others.contains(where: { $0.store.record(of: key) != nil }) {
+        for key in node.store.results.map(\.canonicalKey)
+        where !others.contains(where: { $0.store.record(of: key) != nil }) {
             violate("drained: node \(node.number) leaves with the only result of \(key)")
         }
     }
@@ -69,7 +71,9 @@ final class BuildAudit {
             world.outcome.images += 1
             var (seen, rest) = (Set<Int>(), tree.chain.layers.suffix(1).map(\.number))
             while let next = rest.popLast() { if seen.insert(next).inserted { rest += world.layers[next].inputs } }
-            if Set(seen.map { world.layers[$0].key }).count < seen.count { violate("mixed: build \(build) is made of two results of one key") }
+            if Set(seen.map { world.layers[$0].key }).count < seen.count {
+                violate("mixed: build \(build) is made of two results of one key")
+            }
         case .failure(let failure):
             world.outcome.failures.append(failure.message)
             if !world.excusesFailures { violate("ends: build \(build) fails: \(failure)") }
@@ -112,7 +116,9 @@ final class BuildAudit {
         var idle: [SimulatedNode] = []
         for node in world.nodes {
             let load = node.slots.current
-            let isFree = node.isUp && node.drain == nil && load.running + load.queued + node.executor.arriving.count < world.settings.slots
+            let isFree =
+                node.isUp && node.drain == nil
+                && load.running + load.queued + node.executor.arriving.count < world.settings.slots
             // A step that has come between two looks has used the slot, also one that still asks for its claim.
             let since =
                 isFree ? max(freeSince[node.number] ?? world.now, node.store.grewAt, node.executor.begunAt) : nil

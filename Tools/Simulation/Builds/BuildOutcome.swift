@@ -44,7 +44,9 @@ package struct BuildOutcome: Hashable, Sendable {
             \Self.images, \.drains, \.smallBuilds, \.executions, \.repeats, \.moves, \.layersCollected,
         ]
         for count in counts { self[keyPath: count] += other[keyPath: count] }
-        for time in [\Self.waitSeconds, \.buildSeconds, \.smallSeconds, \.seconds, \.boundSeconds] { self[keyPath: time] += other[keyPath: time] }
+        for time in [\Self.waitSeconds, \.buildSeconds, \.smallSeconds, \.seconds, \.boundSeconds] {
+            self[keyPath: time] += other[keyPath: time]
+        }
         bytesMoved += other.bytesMoved
         smallSecondsMax = max(smallSecondsMax, other.smallSecondsMax)
         failures += other.failures

@@ -63,7 +63,9 @@ struct BuildWorkload {
     func earlierRun(of build: Build, _ random: inout SplitMix64) -> [(name: String, seconds: Double)] {
         build.graph.vertices.compactMap { vertex in
             var ofStep = source(4, Int(vertex.digest.bytes.prefix(3).reduce(0) { $0 << 8 | Int($1) }))
-            guard let cost = costs[vertex.digest], cost.takesSlot, ofStep.below(100) >= Self.newPercent else { return nil }
+            guard let cost = costs[vertex.digest], cost.takesSlot, ofStep.below(100) >= Self.newPercent else {
+                return nil
+            }
             let percent = 100 - Self.noisePercent + random.below(2 * Self.noisePercent + 1)
             return (vertex.name, cost.seconds * Double(percent) / 100)
         }

@@ -47,7 +47,9 @@ final class SimulatedHome {
         world.network.ask(questions.map(\.keeper), for: node, within: .seconds(1)) { keeper in
             keeper.home.placements.known(questions.first { $0.keeper == keeper.id }?.names ?? [])
         } then: { [self] answers in
-            for (name, seconds) in answers.flatMap({ $0.sorted { $0.key < $1.key } }) { decide(.ran(name, seconds: seconds)) }
+            for (name, seconds) in answers.flatMap({ $0.sorted { $0.key < $1.key } }) {
+                decide(.ran(name, seconds: seconds))
+            }
             tell(.expected(build: "\(build.number)", placements.expected(of: build.graph).seconds))
         }
     }
@@ -56,7 +58,9 @@ final class SimulatedHome {
     func learn(_ name: String, seconds: Double) {
         guard world.settings.placement == .scored else { return }
         decide(.ran(name, seconds: seconds))
-        let keeper = TimeKeepers.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map { world[$0] }
+        let keeper = TimeKeepers.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map {
+            world[$0]
+        }
         if let keeper, keeper !== node, node.reaches(keeper) { keeper.home.decide(.ran(name, seconds: seconds)) }
     }
 

@@ -42,7 +42,8 @@ final class SimulatedNode {
     var described: KnownNode {
         let load = slots.current
         return KnownNode(
-            peer: id, standing: drain != nil ? .draining : refusesSteps ? .unable : .well, slots: world.settings.slots, running: load.running,
+            peer: id, standing: drain != nil ? .draining : refusesSteps ? .unable : .well, slots: world.settings.slots,
+            running: load.running,
             queued: load.queued)
     }
 
@@ -112,7 +113,8 @@ final class SimulatedNode {
             seeksSlots: slots.seeksSlots)
         if !question.layers.isEmpty {
             offer.bytesToPull = store.missingBytes(of: question.layers)
-            offer.holdsPrimaryInput = question.primary > 0 && question.layers.prefix(question.primary).allSatisfy(store.holds)
+            offer.holdsPrimaryInput =
+                question.primary > 0 && question.layers.prefix(question.primary).allSatisfy(store.holds)
         }
         if let step = question.step {
             offer.lendsSlot = !step.build.isEmpty && slots.wouldLend(to: step)

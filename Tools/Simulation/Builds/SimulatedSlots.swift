@@ -48,9 +48,13 @@ final class SimulatedSlots {
         if let shunned = execution.shunned, world.settings.movesSteps {
             movable.append(
                 QueueRelief.Step(
-                    number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned, outlook: execution.outlook))
+                    number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned,
+                    outlook: execution.outlook))
         }
-        decide(.requested(run.number, SlotRequest(build: execution.build, isFromPeer: execution.home != node.id, outlook: execution.outlook)))
+        decide(
+            .requested(
+                run.number,
+                SlotRequest(build: execution.build, isFromPeer: execution.home != node.id, outlook: execution.outlook)))
         if !isScouting { scoutLater() }
     }
 
