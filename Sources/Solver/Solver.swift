@@ -155,7 +155,7 @@ package struct Solver: Sendable {
         precondition(
             inputs.count == vertex.inputs.count,
             "\(vertex.digest) comes before its inputs: \(inputs.count) of \(vertex.inputs.count) are there")
-        let id = VertexID(digest: vertex.digest, salt: salt(of: vertex, inputs: inputs, session: session))
+        let id = VertexID(digest: vertex.digest, salt: vertex.salt(inputs: inputs, session: session))
         if live[id] == nil {
             vertexCountEver += 1
             live[id] = LiveVertex(
@@ -183,24 +183,6 @@ package struct Solver: Sendable {
             held[build, default: []].append(id)
         }
         return id
-    }
-
-    /// What keeps a vertex apart from an equal one: it, and all that comes of it.
-    ///
-    /// A client's directory belongs to the session that its source names, so that its digest says it all. One that names
-    /// none belongs to the session of the build that asks, and so does what takes a client's login. Work that ignores the
-    /// cache is shared with other builds that ignore it, and with none that would have taken a record.
-    private func salt(of vertex: Vertex, inputs: [LiveEdge], session: String) -> String {
-        var marks: Set<String> = []
-        for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
-        if vertex.metadata.ignoreCache { marks.insert("uncached") }
-        if case .source(let source) = vertex.operation.op,
-            !source.identifier.hasPrefix("docker-image://"), SourceSession(of: source) == nil
-        {
-            marks.insert("session:" + session)
-        }
-        guard marks.count > 1 else { return marks.first ?? "" }
-        return Set(marks.flatMap { $0.split(separator: "\n") }).sorted().joined(separator: "\n")
     }
 
     private mutating func release(_ build: BuildID) {
@@ -242,6 +224,26 @@ package struct Solver: Sendable {
         precondition(size > 0, "a vertex leaves segment \(segment.number), which has \(size)")
         segmentSizes[segment] = size > 1 ? size - 1 : nil
         if size == 1 { segmentNodes[segment] = nil }
+    }
+}
+
+extension Vertex {
+    /// What keeps a vertex apart from an equal one: it, and all that comes of it.
+    ///
+    /// A client's directory belongs to the session that its source names, so that its digest says it all. One that names
+    /// none belongs to the session of the build that asks, and so does what takes a client's login. Work that ignores the
+    /// cache is shared with other builds that ignore it, and with none that would have taken a record.
+    fileprivate func salt(inputs: [LiveEdge], session: String) -> String {
+        var marks: Set<String> = []
+        for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
+        if metadata.ignoreCache { marks.insert("uncached") }
+        if case .source(let source) = operation.op,
+            !source.identifier.hasPrefix("docker-image://"), SourceSession(of: source) == nil
+        {
+            marks.insert("session:" + session)
+        }
+        guard marks.count > 1 else { return marks.first ?? "" }
+        return Set(marks.flatMap { $0.split(separator: "\n") }).sorted().joined(separator: "\n")
     }
 }
 

@@ -130,6 +130,9 @@ struct LiveVertex: Sendable {
         if case .source = vertex.operation.op { true } else { false }
     }
 
+    /// Its inputs beside the primary one.
+    var sideEdges: [LiveEdge] { inputs.filter { [primaryInput] in $0 != primaryInput } }
+
     /// The input that the result grows from: the root file system, the base of a file op.
     var primaryInput: LiveEdge? {
         let index: Int64? =

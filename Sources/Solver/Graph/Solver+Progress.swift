@@ -173,7 +173,9 @@ extension Solver {
         }
         guard inputs.count == vertex.inputs.count, !takesResultOfTwin(vertex, key) else { return }
         precondition(vertex.result == nil, "\(vertex.id.digest) has a result and runs")
-        let segment = vertex.segment ?? segmentToJoin(vertex) ?? newSegment()
+        let joined = vertex.segment ?? segmentToJoin(vertex)
+        if joined == nil { segmentCount += 1 }
+        let segment = joined ?? SegmentID(number: segmentCount)
         if vertex.segment == nil { segmentSizes[segment, default: 0] += 1 }
         live[vertex.id]?.segment = segment
         live[vertex.id]?.state = .running(on: nil)
@@ -185,7 +187,7 @@ extension Solver {
                 Assignment(
                     vertex: vertex.id, segment: segment, key: key, aliases: aliases, inputs: inputs,
                     node: segmentNodes[segment], excluded: vertex.excluded, rest: rest,
-                    sideInputs: rest.dropFirst().flatMap { sideInputs(of: $0) },
+                    sideInputs: rest.dropFirst().flatMap { live[$0]?.sideEdges ?? [] }.compactMap(available),
                     ignoresCache: vertex.ignoresCache || vertex.shunsRecords
                         || vertex.resultsLost > Self.resultsSoughtMax,
                     seeksDevices: vertex.seeksDevices)))
@@ -196,16 +198,5 @@ extension Solver {
     private mutating func noteInputs(of vertex: LiveVertex) {
         let read = vertex.inputs.map { live[$0.vertex]?.resultsMade ?? 0 }
         live[vertex.id]?.resultsRead = read
-    }
-
-    mutating func newSegment() -> SegmentID {
-        segmentCount += 1
-        return SegmentID(number: segmentCount)
-    }
-
-    func sideInputs(of id: VertexID) -> [Assignment.Input] {
-        guard let vertex = live[id] else { return [] }
-        let primary = vertex.primaryInput
-        return vertex.inputs.filter { $0 != primary }.compactMap(available)
     }
 }

@@ -93,7 +93,7 @@ final class BuildWorld {
 
     // MARK: Clients
 
-    /// Each build has run once before, at any home, which has told the keepers of times. No result is left of that.
+    /// Each build has run once before, at any home, which has told the keepers of times; no result is left of that.
     private func recallEarlierBuilds() {
         var random = SplitMix64(seed: ~settings.seed)
         for build in workload.builds {
@@ -174,7 +174,7 @@ final class BuildWorld {
 
     // MARK: Layers
 
-    /// Times count: a step that runs twice makes two layers. An image has the same ones whenever it is pulled.
+    /// Times count: a step that runs twice makes two layers, though an image has the same one each time.
     func makeLayer(_ layer: Layer) -> LayerDescriptor {
         if let known = images[layer.key] { return known }
         layers.append(layer)
