@@ -106,7 +106,9 @@ package struct QueueRelief: Sendable {
             guard let (step, asked) = offered else {
                 let asked = nodes
                 noteLoads(offers)
-                return nodes.isEmpty ? compareWaits(with: asked, at: now) : askForNextStep(at: now)
+                guard !nodes.isEmpty else { return compareWaits(with: asked, at: now) }
+                steps = steps.sorted { $0.outlook?.urgency ?? 0 > $1.outlook?.urgency ?? 0 }[...]
+                return askForNextStep(at: now)
             }
             return move(step, offers, of: asked, at: now) + askForNextStep(at: now)
         }

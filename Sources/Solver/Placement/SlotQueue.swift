@@ -53,8 +53,8 @@ package struct SlotQueue: Sendable {
     static let accountLife = Duration.seconds(60)
 
     /// A step is one turn ahead for each so many seconds of its chain, and `leadMax` turns at most.
-    private static let secondsPerTurn = 4.0
-    private static let leadMax = 64.0
+    private static let secondsPerTurn = 1.0
+    private static let leadMax = 256.0
     /// Small builds go first so many times in a row; then another one does.
     package static let smallStreakMax = 4
     /// From so many builds on a node on, those that are known to be large leave the spare slots to the small ones.
