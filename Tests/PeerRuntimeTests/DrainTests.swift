@@ -127,11 +127,13 @@ struct DrainTests {
                 copies: 1, costMin: 0, stores: cluster.nodes[0].stores, records: cluster.nodes[0].records,
                 digests: cluster.nodes[0].peers.digests, dialer: cluster.nodes[0].cluster
             ).pass()
+            let records = try cluster.nodes[0].store.leastRecentlyUsed(1)
+            let layer = records.flatMap(\.outputs).compactMap(\.self).flatMap(\.layers).last?.id.hex
             var spare: [Bool] = []
             try await TestCluster.wait("a copy is known") {
                 spare = []
                 for node in cluster.nodes {
-                    spare += try await node.diskUsage().records.filter { $0.text.contains("uuid") }.map(\.isElsewhere)
+                    spare += try await node.diskUsage().records.filter { $0.id == layer }.map(\.isElsewhere)
                 }
                 return spare.contains(true)
             }

@@ -61,11 +61,10 @@ struct MovingBuildTests {
             let scripts = [Self.random, "echo begun; sleep 1"]
             let first = try await Lead(scripts, at: 0, cluster, withoutCache: true)
             try await first.untilBegun { await first.build.handOver() }
-            let kept = cluster.logs.flatMap { $0.lines(with: "goes on for a while") }
             let made = try await Lead(scripts, at: 1, cluster, ["has-moved"], withoutCache: true).output()
-            #expect(await cluster.executed() == 2, "\(kept)")
+            #expect(await cluster.executed() == 2)
             // Another build without the cache has no part in that.
-            #expect(try await Lead([Self.random], at: 1, cluster, as: "c", withoutCache: true).output() != made)
+            #expect(try await Lead([Self.random], at: 2, cluster, as: "c", withoutCache: true).output() != made)
         }
     }
 

@@ -12,27 +12,6 @@ internal import Solver
 
 /// Drives the solver of a home node: carries its effects out and tells it what came of them.
 package actor SolverShell {
-    /// What the shell needs to know of a build that it solves for.
-    struct Client: Sendable {
-        var session: (any ClientSession)?
-        var entitlements: Set<String>
-        var progress: BuildProgress
-        /// Other sessions of this node's clients, whose directories the build's graphs may read.
-        var findSession: BuildRequest.SessionFinder = { _ in nil }
-        /// Caches outside the cluster that the build reads.
-        var imports: [CacheImports] = []
-        /// What its client may still look into.
-        var failures = FailureTrees()
-        /// Where its steps ran before, so that others run them now.
-        var firstRuns = StepPlaces()
-        var terms = BuildTerms()
-        var traits = ClientTraits()
-        /// Tells steps that the build has moved to another home.
-        var link: AskerLink?
-        /// Lets the results that are made here outlive this node.
-        var copies: HomeCopies?
-    }
-
     private(set) var solver = Solver()
     private var clients: [BuildID: Client] = [:]
     /// What the vertices of live builds have shown, as far as they have shown anything.

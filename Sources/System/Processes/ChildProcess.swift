@@ -3,7 +3,7 @@ package import Files
 internal import Glibc
 
 /// A process that this node started, known by its pidfd, so that its number can never mean another.
-package struct ChildProcess: Sendable {
+package struct ChildProcess {
     /// Readable once the process has ended.
     package let pidfd: FileDescriptor
     /// Its number, which means this process until `wait` has returned.

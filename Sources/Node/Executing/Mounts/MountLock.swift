@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Gossip
 internal import OCI
 internal import Peers
+internal import Solver
 
 /// The lock of a `locked` cache mount in the whole cluster: a claim of its name that never has an outcome.
 ///
@@ -43,19 +44,21 @@ struct MountLock: Sendable {
         await claim.release()
     }
 
+    /// Claims the lock at the present arbiter and at its successor: else a waiter could get there first when the arbiter dies.
     private func followArbiters(after first: PeerID?) async {
         let dialer = claims.dialer
         await withDiscardingTaskGroup { group in
             var known: Set<PeerID?> = [first]
-            while (try? await Task.sleep(for: Self.lookPeriod)) != nil {
+            repeat {
                 let members = dialer.livePeers.map(\.id) + [dialer.selfID]
-                guard let arbiter = RendezvousHash.owner(of: key.digest, among: members), known.insert(arbiter).inserted
-                else { continue }
-                group.addTask {
-                    let answer = try? await claims.acquire(key, nil, from: arbiter) { _ in }
-                    if case .granted(let claim) = answer { await keep(claim) }
+                for arbiter in MountRegister.asked(for: key.digest, among: members).prefix(2)
+                where known.insert(arbiter).inserted {
+                    group.addTask {
+                        let answer = try? await claims.acquire(key, nil, from: arbiter) { _ in }
+                        if case .granted(let claim) = answer { await keep(claim) }
+                    }
                 }
-            }
+            } while (try? await Task.sleep(for: Self.lookPeriod)) != nil
         }
     }
 }

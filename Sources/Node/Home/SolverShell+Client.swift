@@ -1,0 +1,26 @@
+internal import Executing
+internal import Ports
+internal import Provenance
+
+extension SolverShell {
+    /// What the shell needs to know of a build that it solves for.
+    struct Client: Sendable {
+        var session: (any ClientSession)?
+        var entitlements: Set<String>
+        var progress: BuildProgress
+        /// Other sessions of this node's clients, whose directories the build's graphs may read.
+        var findSession: BuildRequest.SessionFinder = { _ in nil }
+        /// Caches outside the cluster that the build reads.
+        var imports: [CacheImports] = []
+        /// What its client may still look into.
+        var failures = FailureTrees()
+        /// Where its steps ran before, so that others run them now.
+        var firstRuns = StepPlaces()
+        var terms = BuildTerms()
+        var traits = ClientTraits()
+        /// Tells steps that the build has moved to another home.
+        var link: AskerLink?
+        /// Lets the results that are made here outlive this node.
+        var copies: HomeCopies?
+    }
+}
