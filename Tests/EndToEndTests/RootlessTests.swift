@@ -32,7 +32,7 @@ extension EndToEnd {
                 let base = try await BaseImage.make(in: workspace)
                 let context = try workspace.context(Self.dockerfile)
                 let prepare = """
-                    cd "$0"; ssh-keygen -qt ed25519 -N '' -f ../agent; mkdir tools
+                    cd "$0"; mkdir tools; python3 -c 'import socket; socket.socket(socket.AF_UNIX).bind("../agent")'
                     set -- /usr/sbin/setcap /usr/bin/setfattr /usr/bin/getfattr
                     cp --parents -L $(ldd "$@" | grep -o '/[^ ]*lib[^ ]*' | sort -u) tools; mkdir tools/bin; cp "$@" tools/bin
                     """
@@ -104,12 +104,11 @@ extension EndToEnd {
                 let (space, own) = (network.namespace(of: "a"), try network.address(of: "a"))
                 try await workspace.check(["ip", "-n", space, "route", "add", "default", "via", "10.213.0.99"])
                 let enter = ["nsenter", "--net=/run/netns/\(space)"]
-                _ = try workspace.start(enter + ["busybox", "httpd", "-f", "-p", "[::]:80", "-h", "/etc"])
-                _ = try workspace.start(
-                    enter + [
-                        "dnsmasq", "-d", "--conf-file=/dev/null", "-Rhz", "-a127.0.0.1",
-                        "--host-record=web.test,\(own)",
-                    ])
+                let servers = """
+                    busybox httpd -p 80 -h /etc
+                    dnsmasq -d --conf-file=/dev/null -Rhz -a127.0.0.1 --host-record=web.test,\(own) & wait
+                    """
+                _ = try workspace.start(enter + ["unshare", "--fork", "--kill-child", "--pid", "sh", "-c", servers])
                 let base = try await BaseImage.make(in: workspace)
                 let node = try TestNode(
                     "a", in: workspace, bind: "127.0.0.1:7946", keyFile: nil, namespace: space,

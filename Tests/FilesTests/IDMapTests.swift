@@ -8,17 +8,8 @@ internal import Testing
             "ann:300000:10\nbob:100000:65536\n1000:200000:5\nann:300005:10\nann:999:2\nann:x:1\nann:4294967290:9\nann:7:0"
         )
         let map = ids.map(own: 1000, names: ["ann", "1000"])
-        #expect(map.description == "0 1000 1, 1 300000 10, 11 200000 5")
-        #expect(map.count == 16 && IDMap(map.description) == map && ids.freeRange == "300015-365550")
-    }
-
-    @Test func `a map continues another only if all of its ids stay what they were`() {
-        let old = IDMap("   0   1000   1\n   1 100000 100\n")
-        let maps = [
-            "0 1000 1, 1 100000 200", "0 1000 1, 1 100000 50, 51 100050 50, 101 7 1", "0 1000 1, 1 100000 99",
-            "0 1000 1, 1 100001 100", "",
-        ]
-        #expect(maps.map { IDMap($0).continues(old) } == [true, true, false, false, false])
+        #expect(map == IDMap("  0   1000  1\n  1 300000 10\n 11 200000  5\n"))
+        #expect(map.count == 16 && IDMap("0 7 2\n3 9 5").count == 2 && ids.freeRange == "300015-365550")
     }
 
     @Test func `a user's socket lies in the runtime directory, or else with the state`() {

@@ -3,6 +3,7 @@ internal import DiskAccount
 internal import Foundation
 internal import Logging
 internal import PeerRuntime
+internal import Rootless
 
 extension NodeCommand {
     /// Steps and connections that may end by themselves after the word to stop, before they are ended.
@@ -12,6 +13,7 @@ extension NodeCommand {
     static func serve(_ configuration: NodeConfiguration) async throws {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
         let parameters = try configuration.parameters()
+        UserDirectories.current?.prepare(for: configuration.apiAddresses)
         do {
             try APIAddress.checkExposure(
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
