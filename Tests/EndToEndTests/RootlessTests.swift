@@ -49,39 +49,45 @@ extension EndToEnd {
                     user.launcher + [try TestNode.binary(), "build", "--build-context", base.argument, context] + flags)
                 #expect(alone.hasPrefix("sha256:"))
 
-                let root = try TestNode("root", in: workspace, keyFile: key)
-                try await root.start()
-                let plain = try TestNode(
-                    "plain", in: workspace, join: [try await root.peerAddress()], keyFile: key, launcher: user.launcher)
-                try await plain.start()
-                for (one, other) in [(root, plain), (plain, root)] {
-                    try await one.waitForMember(other.name, "alive")
-                    try await other.waitForMember(one.name, "alive")
-                    try await workspace.check([try TestNode.binary(), "prune", "--all", "--addr", one.address])
+                for rootBegins in [true, false] {
+                    let root = try TestNode("root-\(rootBegins)", in: workspace, keyFile: key)
+                    try await root.start()
+                    let plain = try TestNode(
+                        "plain-\(rootBegins)", in: workspace, join: [try await root.peerAddress()], keyFile: key,
+                        launcher: user.launcher)
+                    try await plain.start()
+                    try await root.waitForMember(plain.name, "alive")
+                    try await plain.waitForMember(root.name, "alive")
+                    let (one, other) = rootBegins ? (root, plain) : (plain, root)
                     try await Self.only(one, not: other) {
                         try await one.mustBuild(
                             context, base: base, ["--target", "first", "--build-arg", "SOURCE_DATE_EPOCH=1"])
                     }
                     try await Self.only(other, not: one) {
-                        let before = try await other.status().counters
                         let image = try await other.mustBuild(context, base: base, flags).output
-                        let after = try await other.status().counters
-                        #expect(image == alone && after.layerBytesPulled > before.layerBytesPulled, "at \(other.name)")
+                        let pulled = try await other.status().counters.layerBytesPulled
+                        #expect(image == alone && pulled > 0, "at \(other.name)")
                     }
+                    if rootBegins { try await Self.checkRefusals(of: plain, beside: root, base, workspace) }
+                    try await root.stop()
+                    #expect(try await plain.stop() == 0)
                 }
-
-                // Steps that would go on without their file run at the other node, which also sends the result.
-                let needy = try workspace.context(
-                    "FROM base\nRUN touch /f; chown 70000 /f; true\nRUN mknod /null c 1 3; stat -c '=%u %F' /f /null")
-                try await Self.only(plain, not: root) {
-                    let refusal = try await plain.build(needy, base: base).errors
-                    #expect(refusal.contains("only the user and group ids 0 to 65536"), "\(refusal)")
-                }
-                let said = try await plain.mustBuild(needy, base: base, ["-o", "type=oci,dest=\(workspace.path)/o"])
-                    .errors
-                #expect(said.contains("=70000 regular") && said.contains("=0 character"), "\(said)")
-                #expect(try await plain.stop() == 0)
             }
+        }
+
+        /// Steps that would go on without their files run at the other node, which also sends the result.
+        private static func checkRefusals(
+            of plain: TestNode, beside root: TestNode, _ base: BaseImage, _ workspace: Workspace
+        ) async throws {
+            let context = try workspace.context(
+                "FROM base\nRUN touch /f; chown 70000 /f; true\nRUN mknod /null c 1 3; stat -c '=%u %F' /f /null")
+            try await only(plain, not: root) {
+                let refusal = try await plain.build(context, base: base).errors
+                #expect(refusal.contains("only the user and group ids 0 to 65536"), "\(refusal)")
+            }
+            let output = ["-o", "type=oci,dest=\(workspace.path)/o"]
+            let said = try await plain.mustBuild(context, base: base, output).errors
+            #expect(said.contains("=70000 regular") && said.contains("=0 character"), "\(said)")
         }
 
         private static func only(_ node: TestNode, not other: TestNode, _ body: () async throws -> Void) async throws {
