@@ -8,8 +8,9 @@ struct AttributeNames {
     static let current = AttributeNames(isRootless: UserNamespace.current != nil)
 
     private static let userMarks = Array("user.overlay.".utf8)
-    /// Beginnings of names; the first that fits counts. A note that a step has copied from a cache mount counts as a mark,
-    /// which no layer keeps.
+    /// Beginnings of names; the first that fits counts.
+    ///
+    /// A note that a step has copied from a cache mount counts as a mark, which no layer keeps.
     private static let prefixes: [(name: [UInt8], stored: [UInt8])] = [
         ("trusted.peerbuild.", "user.overlay.peerbuild."),
         ("trusted.overlay.copied-note.", "user.overlay.overlay.peerbuild."),
