@@ -5,6 +5,7 @@ internal import HTTPServing
 internal import LivePage
 internal import Logging
 internal import PeerRuntime
+internal import Rootless
 
 extension NodeCommand {
     /// Steps and connections that may end by themselves after the word to stop, before they are ended.
@@ -15,6 +16,7 @@ extension NodeCommand {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
         for remark in configuration.remarks { logger.warning("\(remark)") }
         var parameters = try configuration.parameters()
+        UserDirectories.current?.prepare(for: configuration.apiAddresses)
         do {
             try APIAddress.checkExposure(
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
