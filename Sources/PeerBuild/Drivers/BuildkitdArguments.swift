@@ -4,12 +4,14 @@ internal import Worker
 ///
 /// Flags that both have, and those that only a node has, pass as they are.
 struct BuildkitdArguments {
-    /// The drivers of buildx keep this directory. A real buildkitd may have used it before, so the root lies inside.
+    /// A place inside the volume that the drivers of buildx keep, which a real buildkitd may have used before.
     static let root = "/var/lib/buildkit/peerbuild"
     static let socket = "unix:///run/buildkit/buildkitd.sock"
     static let configurationFile = "/etc/buildkit/buildkitd.toml"
 
-    /// Keys of `buildkitd.toml` that tune parts which a node does not have. Keys that restrict builds are not among them.
+    /// Keys of `buildkitd.toml` that tune parts which a node does not have.
+    ///
+    /// Keys that restrict builds are not among them.
     static let idleKeys: Set<String> = [
         "trace", "otel", "system", "dns", "grpc.debugAddress", "worker.containerd", "worker.oci.enabled",
         "worker.oci.snapshotter", "worker.oci.rootless", "worker.oci.noProcessSandbox", "worker.oci.cniPoolSize",

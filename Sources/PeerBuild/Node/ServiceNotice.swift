@@ -30,7 +30,7 @@ enum ServiceNotice {
             "the service manager at NOTIFY_SOCKET=\(name) hears nothing: \(String(cString: strerror(failure)))")
     }
 
-    /// Gives 0 or the number of the error. A name that begins with `@` is an abstract one.
+    /// Gives 0 or the number of the error; a name that begins with `@` is an abstract one.
     private static func send(_ text: String, to name: String) -> Int32 {
         var address = sockaddr_un()
         address.sun_family = sa_family_t(AF_UNIX)

@@ -15,7 +15,7 @@ package struct InheritedSockets: Sendable {
     /// No sockets.
     package init() {}
 
-    /// Takes the sockets that `LISTEN_FDS` counts, if `LISTEN_PID` names this process. Children do not inherit them.
+    /// Takes the sockets that `LISTEN_FDS` counts, if `LISTEN_PID` names this process; children do not inherit them.
     ///
     /// - Throws: `APIServerError.badAddress` for a descriptor that is no listening stream socket with a path or a port.
     package init(environment: [String: String]) throws(APIServerError) {
