@@ -17,10 +17,10 @@ start_network() {
 }
 
 # start_machine NUMBER FILES PROGRAM...: build-NUMBER on an overlay of the directory FILES, with a disk at /var/lib/peerbuild and
-# /var/lib/buildkit, and $work/shared at /mnt.
+# /var/lib/buildkit and at /home, and $work/shared at /mnt.
 start_machine() {
     local name=build-$1 top=$work/build-$1 process
-    mkdir -p "$top"/{upper,scratch,rootfs,disk} "$work/shared"
+    mkdir -p "$top"/{upper,scratch,rootfs,disk,home} "$work/shared"
     mount -t overlay overlay -o "lowerdir=$2,upperdir=$top/upper,workdir=$top/scratch" "$top/rootfs"
     cp "$work/hosts" "$top/rootfs/etc/hosts"
     echo "$name" >"$top/rootfs/etc/hostname"
@@ -34,7 +34,7 @@ start_machine() {
               capabilities: {bounding: $all, effective: $all, permitted: $all} },
           mounts: [ made("proc"; "/proc"; []), made("sysfs"; "/sys"; ["ro"]), made("cgroup"; "/sys/fs/cgroup"; ["rw"]),
               made("tmpfs"; "/dev"; ["mode=755"]), made("devpts"; "/dev/pts"; ["newinstance"]),
-              made("tmpfs"; "/run"; ["mode=755"]), bound($shared; "/mnt"),
+              made("tmpfs"; "/run"; ["mode=755"]), bound($shared; "/mnt"), bound($top + "/home"; "/home"),
               bound($top + "/disk"; "/var/lib/peerbuild"), bound($top + "/disk"; "/var/lib/buildkit") ],
           linux: { namespaces: [{type: ("pid", "ipc", "uts", "mount", "network", "cgroup")}],
               resources: {devices: [{allow: true, access: "rwm"}]} } }' -- "${@:3}" >"$top/config.json"
