@@ -12,7 +12,7 @@ extension SolverShell {
         var findSession: BuildRequest.SessionFinder = { _ in nil }
         /// Caches outside the cluster that the build reads.
         var imports: [CacheImports] = []
-internal import Telemetry
+        internal import Telemetry
         /// What its client may still look into.
         var failures = FailureTrees()
         /// Where its steps ran before, so that others run them now.
