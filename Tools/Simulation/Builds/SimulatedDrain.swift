@@ -32,6 +32,8 @@ final class SimulatedDrain {
         for order in course.orders(for: sight, after: world.now - began) {
             switch order {
             case .copy: pass()
+            // Simulated clients move only when their home has stopped, as stock clients do.
+            case .handOver: break
             case .moveSteps:
                 // Runs that begin again elsewhere may overlap with these for a moment.
                 node.disturb(for: nil)
