@@ -126,7 +126,7 @@ function condition(member, node, running) {
   if (node?.drain) return [1, node.drain.replace(/^node /, '')];
   const faults = flags.filter(flag => flag in conditions).map(flag => conditions[flag]);
   if (faults.length) return [2, `${name} ${faults.join(', and ')}`];
-  if (flags.includes('draining')) return [1, `${name} is cordoned: it gets no new steps, and has ${count(running, 'step')} left`];
+  if (flags.includes('draining')) return [1, `${name} is cordoned: it gets no new steps${running ? `, and has ${count(running, 'step')} left` : ''}`];
   if (!node) return now() - model.since < 3e3 ? [0, `${name} is being asked…`] : [1, `${name} tells nothing of its work; it has version ${member.version}`];
   return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'well'}, and ${running ? `runs ${count(running, 'step')}` : 'idle'}`];
 }
