@@ -1,6 +1,7 @@
 internal import Executing
 internal import Ports
 internal import Provenance
+internal import Telemetry
 
 extension SolverShell {
     /// What the shell needs to know of a build that it solves for.
@@ -12,7 +13,6 @@ extension SolverShell {
         var findSession: BuildRequest.SessionFinder = { _ in nil }
         /// Caches outside the cluster that the build reads.
         var imports: [CacheImports] = []
-        internal import Telemetry
         /// What its client may still look into.
         var failures = FailureTrees()
         /// Where its steps ran before, so that others run them now.
