@@ -154,7 +154,8 @@ let package = Package(
             [
                 "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
                 "Git", "Gossip", "Images", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance", "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Transfer", "Worker", logging, protobuf,
+                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Transfer", "Worker",
+                logging, protobuf,
             ]),
         target(
             "PeerRuntime", in: "Sources/Node",

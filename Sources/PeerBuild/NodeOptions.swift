@@ -57,4 +57,26 @@ struct NodeOptions: ParsableArguments {
         let choice = try choice(environment: ProcessInfo.processInfo.environment)
         return try await NodeConnection.with(anyOf: choice.addresses, tls: tls, body)
     }
+
+    /// As `withNode`; with the default address and nobody there, a node in this process answers for earlier builds there.
+    func withAnyNode<Result: Sendable>(
+        _ body: @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
+        do {
+            return try await withNode(body)
+        } catch let error as UnreachableError {
+            guard try !choice(environment: ProcessInfo.processInfo.environment).isExplicit, EmbeddedNode.hasState,
+                !error.failures.contains(where: \.isDenied)
+            else { throw error }
+        }
+        let embedded = try await EmbeddedNode.start()
+        do {
+            let result = try await NodeConnection.with(anyOf: [try NodeAddress(parsing: embedded.address)], body)
+            await embedded.stop()
+            return result
+        } catch {
+            await embedded.stop()
+            throw error
+        }
+    }
 }

@@ -11,11 +11,19 @@ struct PeerBuildCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "peerbuild",
         abstract: "Builds container images on a cluster of equal nodes.",
+        discussion: """
+            To begin:
+              peerbuild build -o out .   builds ./Dockerfile, also without a node
+              peerbuild node             runs a node for builds, buildx and buildctl
+              peerbuild status           shows the nodes of the cluster
+              peerbuild why              tells why steps of the last build ran again
+            """,
         version: version,
         subcommands: [
             NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
             ReplayCommand.self, StatusCommand.self,
-            ExplainCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self, UncordonCommand.self,
+            ExplainCommand.self, WhyCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self,
+            UncordonCommand.self,
             CordonCommand.self, LeaveCommand.self,
             KeysCommand.self, StoreCommand.self, VersionCommand.self,
         ])
@@ -24,6 +32,10 @@ struct PeerBuildCommand: AsyncParsableCommand {
         // A reader that goes away is an error of the write, not the end of the process.
         signal(SIGPIPE, SIG_IGN)
         do {
+            // The parser would show the general help for `help biuld`.
+            if CommandLine.arguments.dropFirst().first == "help", let text = advice.unknownCommand {
+                throw ValidationError(text)
+            }
             var command = try parseAsRoot()
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()
@@ -34,6 +46,8 @@ struct PeerBuildCommand: AsyncParsableCommand {
             leave(with: error)
         }
     }
+
+    private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
 
     /// Says why and exits: 1 failed, 64 wrong use, 75 no node, 130 cancelled.
     private static func leave(with error: any Error) -> Never {
@@ -47,11 +61,15 @@ struct PeerBuildCommand: AsyncParsableCommand {
         case is CancellationError:
             Terminal.printError("peerbuild: cancelled")
             Foundation.exit(ExitStatus.cancelled)
-        case is ExitCode, is ValidationError, is CleanExit: exit(withError: error)
+        case is ExitCode, is CleanExit: exit(withError: error)
         case let error as any CustomStringConvertible & UserFacing:
             Terminal.printError("peerbuild: \(error.description)")
             Foundation.exit(ExitStatus.failed)
-        default: exit(withError: error)
+        default:
+            let (code, text) = (exitCode(for: error), message(for: error))
+            guard !code.isSuccess, !text.isEmpty else { exit(withError: error) }
+            Terminal.printError("peerbuild: " + (code == .validationFailure ? advice.text(for: text) : text))
+            Foundation.exit(code.rawValue)
         }
     }
 }

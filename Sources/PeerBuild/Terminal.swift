@@ -4,14 +4,29 @@ internal import Glibc
 /// The two streams of a command: results on standard output, all else on standard error.
 enum Terminal {
     private static let defaultColumns = 80
+    private static let defaultLines = 24
+    /// Below this no table can be read.
+    static let narrowest = 40
 
     static var isInteractive: Bool { isatty(STDERR_FILENO) == 1 }
 
     /// Width of the terminal on standard error.
-    @Sendable static func columns() -> Int {
+    @Sendable static func columns() -> Int { size(of: STDERR_FILENO).map { Int($0.ws_col) } ?? defaultColumns }
+
+    /// Height of the same.
+    @Sendable static func lines() -> Int {
+        size(of: STDERR_FILENO).flatMap { $0.ws_row > 0 ? Int($0.ws_row) : nil } ?? defaultLines
+    }
+
+    /// Width of tables on standard output: `$COLUMNS`, else the terminal's, else 80.
+    static var resultColumns: Int {
+        let asked = ProcessInfo.processInfo.environment["COLUMNS"].flatMap { Int($0) }.flatMap { $0 > 0 ? $0 : nil }
+        return max(narrowest, asked ?? size(of: STDOUT_FILENO).map { Int($0.ws_col) } ?? defaultColumns)
+    }
+
+    private static func size(of descriptor: Int32) -> winsize? {
         var size = winsize()
-        guard ioctl(STDERR_FILENO, UInt(TIOCGWINSZ), &size) == 0, size.ws_col > 0 else { return defaultColumns }
-        return Int(size.ws_col)
+        return ioctl(descriptor, UInt(TIOCGWINSZ), &size) == 0 && size.ws_col > 0 ? size : nil
     }
 
     static func printResult(_ text: String) { write(text + "\n", to: .standardOutput) }

@@ -1,16 +1,73 @@
+internal import BuildClient
 internal import Foundation
 
 /// Columns of text for a person to read.
 enum TextTable {
-    /// Pads each column to its widest cell; no spaces at line ends.
-    static func format(_ header: [String], _ rows: [[String]]) -> String {
-        let lines = [header] + rows
-        let widths = header.indices.map { column in lines.map { $0[column].count }.max() ?? 0 }
-        return lines.map { line in
-            let padded = zip(line, widths).map { $0 + String(repeating: " ", count: $1 - $0.count) }
-            let text = padded.joined(separator: "   ")
-            return String(text[..<(text.lastIndex { $0 != " " }.map { text.index(after: $0) } ?? text.startIndex)])
+    /// What happens to a column, named by its header, when a table is too wide.
+    enum Yield: Hashable {
+        /// Its cells go on a line below their row.
+        case below(String)
+        /// It is left out; JSON has it.
+        case hidden(String)
+
+        var header: String {
+            switch self {
+            case .below(let header), .hidden(let header): header
+            }
+        }
+    }
+
+    private static let gap = 2
+    private static let indent = "    "
+
+    /// Pads each column to its widest cell, in lines of at most `columns`, without spaces at their ends.
+    ///
+    /// Columns give way in the order of `yielding`; if that is not enough, the widest cells are wrapped.
+    static func format(
+        _ header: [String], _ rows: [[String]], yielding: [Yield] = [], columns: Int = Terminal.resultColumns
+    ) -> String {
+        let lines = [header] + rows.map { $0.map(ScreenText.oneLine) }
+        var widths = header.indices.map { column in lines.map { ScreenText.width(of: $0[column]) }.max() ?? 0 }
+        var gone: [Yield] = []
+        var kept: [Int] { header.indices.filter { column in !gone.contains { $0.header == header[column] } } }
+        var excess: Int { kept.reduce(-gap) { $0 + widths[$1] + gap } - columns }
+        for yield in yielding where excess > 0 { gone.append(yield) }
+        // The last one that went may have made room for others.
+        for index in gone.indices.reversed() {
+            let yield = gone.remove(at: index)
+            if excess > 0 { gone.insert(yield, at: index) }
+        }
+        for _ in 0..<max(0, excess) {
+            let wide = kept.filter { widths[$0] > header[$0].count }
+            guard let widest = (wide.isEmpty ? kept : wide).max(by: { widths[$0] < widths[$1] }) else { break }
+            widths[widest] = max(2, widths[widest] - 1)
+        }
+        let (shown, below) = (kept, header.indices.filter { gone.contains(.below(header[$0])) })
+        return lines.enumerated().flatMap { number, line in
+            let notes = below.filter { number > 0 && !line[$0].isEmpty }.map {
+                "\(header[$0].lowercased()): \(line[$0])"
+            }
+            return draw(shown.map { (line[$0], widths[$0]) })
+                + notes.flatMap { ScreenText.wrapped($0, to: columns - indent.count) }.map { indent + $0 }
         }.joined(separator: "\n")
+    }
+
+    private static func draw(_ cells: [(text: String, width: Int)]) -> [String] {
+        let pieces = cells.map { ScreenText.wrapped($0.text, to: $0.width) }
+        return (0..<(pieces.map(\.count).max() ?? 0)).map { number in
+            var line = ""
+            for (piece, cell) in zip(pieces, cells) {
+                let text = number < piece.count ? piece[number] : ""
+                line += text + String(repeating: " ", count: max(0, cell.width - ScreenText.width(of: text)) + gap)
+            }
+            while line.last == " " { line.removeLast() }
+            return line
+        }
+    }
+
+    /// A text that goes with a table, in lines of the same width.
+    static func paragraph(_ text: String, columns: Int = Terminal.resultColumns) -> String {
+        ScreenText.wrapped(text, to: columns).joined(separator: "\n")
     }
 
     /// Bytes in decimal units, such as `1.2MB`.

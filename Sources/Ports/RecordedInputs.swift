@@ -8,7 +8,9 @@ package struct RecordedInputs: Sendable, Hashable {
         package let withoutLogins: @Sendable (String) -> String
 
         /// Takes the rules that hold for the rest of the record.
-        package init(isSecret: @escaping @Sendable (String) -> Bool, withoutLogins: @escaping @Sendable (String) -> String) {
+        package init(
+            isSecret: @escaping @Sendable (String) -> Bool, withoutLogins: @escaping @Sendable (String) -> String
+        ) {
             self.isSecret = isSecret
             self.withoutLogins = withoutLogins
         }

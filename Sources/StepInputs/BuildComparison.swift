@@ -40,7 +40,8 @@ package struct BuildComparison: Sendable {
             guard let same = other.inputs.steps.first(where: { $0.key == step.key && $0.outcome.hasResult }) else {
                 continue
             }
-            guard step.outcome != .unfinished else { return (other.reference, []) }
+            // A result that is moments old comes by its claim, before word of it has spread.
+            guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }
             let holder = same.node.isEmpty ? "its node" : "node \(same.node)"
             let text = "nothing changed, but no node had its result: it was collected or pruned, or \(holder) is away"
             return (other.reference, [Reason(.collected, "", text)])

@@ -18,9 +18,9 @@ enum StepMatching {
         }
         func pair(by mark: (StepRecord) -> String?) { pair(mark) { step, _ in mark(step) } }
         func pairByBase() {
-        pair(
-            { step in base(of: step).map { "\(step.title.verb) \($0)" } },
-            { step, found in base(of: step).flatMap { found[$0] }.map { "\(step.title.verb) \($0)" } })
+            pair(
+                { step in base(of: step).map { "\(step.title.verb) \($0)" } },
+                { step, found in base(of: step).flatMap { found[$0] }.map { "\(step.title.verb) \($0)" } })
         }
         pair { $0.key.isEmpty ? nil : "\($0.key) \($0.title.text)" }
         pair { "\($0.kind) \($0.title.stage)\0\($0.title.text)" }

@@ -142,7 +142,8 @@ package struct ContentListing: Sendable, Hashable {
         guard self != earlier, let new = try? entries(), let old = try? earlier.entries() else { return [] }
         let newByPath = Dictionary(new.map { ($0.path, $0) }) { first, _ in first }
         let oldByPath = Dictionary(old.map { ($0.path, $0) }) { first, _ in first }
-        var changes = Set(Self.missing(new, in: oldByPath, "was added") + Self.missing(old, in: newByPath, "was removed"))
+        var changes = Set(
+            Self.missing(new, in: oldByPath, "was added") + Self.missing(old, in: newByPath, "was removed"))
         for entry in new {
             guard let text = oldByPath[entry.path].flatMap({ Self.difference($0, entry) }) else { continue }
             changes.insert(Change(path: Self.shown(entry), text: text))

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Logging
 
 /// What the peer plane counts, and its warnings: one line per cause and minute, with how many were left out.
@@ -8,10 +9,19 @@ final class LinkJournal {
     private let clusterName: String
     var counted = LinkCounters()
     var warnings = CauseLog<Warning>()
+    /// Why the last attempt to connect to each address failed.
+    private(set) var dialFailures: [PeerAddress: WireError] = [:]
+    /// With more addresses all are forgotten; the next attempts tell again.
+    private static let dialFailuresMax = 256
 
     init(clusterName: String, logger: Logger) {
         self.clusterName = clusterName
         self.logger = logger
+    }
+
+    func noteDial(of address: PeerAddress, failure: WireError?) {
+        if dialFailures.count >= Self.dialFailuresMax { dialFailures = [:] }
+        dialFailures[address] = failure
     }
 
     /// Counts a datagram that went no further.

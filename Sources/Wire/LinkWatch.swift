@@ -32,7 +32,7 @@ final class LinkWatch {
             guard link.peer != nil else {
                 if link.started.duration(to: now) >= times.handshake {
                     links.journal.counted.handshakesTimedOut += 1
-                    links.over(link, "no handshake within \(times.handshake)")
+                    links.over(link, "\(WireError.silentHandshake) \(times.handshake)")
                 }
                 continue
             }

@@ -1,5 +1,5 @@
 internal import ClusterKeys
-internal import ClusterModel
+package import ClusterModel
 internal import Logging
 internal import UVLoop
 
@@ -98,7 +98,8 @@ extension PeerLinks {
                 if !link.isDialer {
                     journal.warn(
                         .connections,
-                        "a connection is not encrypted with this cluster's key; check cluster keys and names",
+                        "\(link.address.host) is refused: it has another cluster key or cluster name, or is no node; "
+                            + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
                         link.address.host)
                 }
             }
@@ -123,13 +124,14 @@ extension PeerLinks {
 
     private func established(_ link: Link, _ peer: PeerID, _ bootID: UInt64) {
         guard peer != own else {
-            return fail(link, .handshakeFailed(address: link.address, reason: "it is this node itself"))
+            return fail(link, .handshakeFailed(address: link.address, reason: WireError.selfDialed))
         }
         link.establish(peer: peer, bootID: bootID, at: now)
         heardKeys.linkMade(
             with: link.machine.key, to: peer, at: link.address, sealing: configuration.keys.entries[0].fingerprint,
             now: now)
         journal.counted.handshakesCompleted += 1
+        if link.isDialer { journal.noteDial(of: link.address, failure: nil) }
         if let outdated = table.choose(link, own: own) {
             fail(outdated, .linkBroken(peer: peer, reason: "the peer was restarted"))
         }
@@ -147,6 +149,7 @@ extension PeerLinks {
         table.remove(link)
         if link.peer == nil {
             journal.counted.handshakesFailed += 1
+            if link.isDialer { journal.noteDial(of: link.address, failure: error) }
             if link.isDialer, link.isConnected { heardKeys.dialKeys.failed(at: link.address) }
         } else if !link.isLeaving || !link.handles.isEmpty {
             journal.counted.linksBroken += 1
@@ -155,6 +158,9 @@ extension PeerLinks {
         link.wakeDialers()
         logger.debug("peer link ended", metadata: ["peer": "\(link.address)", "reason": "\(error)"])
     }
+
+    /// Why the last attempt to connect to an address failed; nil when it did not, or is forgotten.
+    package func dialFailure(at address: PeerAddress) -> WireError? { journal.dialFailures[address] }
 
     /// The peer opens no more streams here: without streams there is nothing to keep the link for.
     func peerLeaves(_ link: Link) {

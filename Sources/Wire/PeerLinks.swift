@@ -90,7 +90,7 @@ package actor PeerLinks {
             }
             return bound
         } catch {
-            throw WireError.bind(address: configuration.bind, reason: error.description)
+            throw WireError.bind(address: configuration.bind, reason: error.reason)
         }
     }
 

@@ -26,6 +26,11 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
     case concurrentReceive(service: String)
     case stopped
 
+    /// The reason of a handshake that failed because both ends are one node.
+    package static let selfDialed = "it is this node itself"
+    /// The beginning of the reason of a handshake that got no answer.
+    package static let silentHandshake = "no handshake within"
+
     package var isLinkLost: Bool {
         if case .linkBroken = self { true } else { false }
     }

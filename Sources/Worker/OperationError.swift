@@ -40,7 +40,7 @@ extension OperationError: CustomStringConvertible {
                 "exit code: \(code): no space left on device: \(path) has \(bytesFree) bytes free; free space or prune")
         case .notStarted(let arguments, let reason): Self.processFailed(arguments, reason)
         case .runtimeMissing(let searched):
-            "no OCI runtime found (searched \(searched.joined(separator: ", "))); install crun or runc, or configure its path"
+            "no OCI runtime found (searched \(searched.joined(separator: ", ")))"
         case .notFound(let path): "lstat \(path): no such file or directory"
         case .secretNotFound(let id): "secret \(id): not found"
         case .sshAgentNotFound(let id):

@@ -57,7 +57,7 @@ extension EndToEnd {
                 try await stranger.start()
                 let address = try await stranger.peerAddress()
                 try await eventually("the stranger notices", state: { stranger.log }) {
-                    stranger.log.contains("does not answer")
+                    stranger.log.contains("refuses this node")
                 }
                 // It goes on trying; whoever sends a first message with a wrong key is told apart by its host.
                 try await eventually("a says that somebody has another key", state: { a.log }) {

@@ -34,6 +34,6 @@ struct NodeLimitsTests {
         #expect(Array(member.cells[4...8]) == ["1/2", "0", "26%", "3.0GB", "70.0MB"])
         #expect(member.cells[3].hasSuffix("s"))
         #expect(StatusReport.Member.header.count == member.cells.count)
-        #expect(StatusReport(members: [member], builds: []).table().contains("MEMORY FREE"))
+        #expect(StatusReport(members: [member], builds: []).table(columns: 200).contains("MEMORY FREE"))
     }
 }

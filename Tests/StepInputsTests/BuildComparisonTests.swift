@@ -38,14 +38,20 @@ struct BuildComparisonTests {
             (try Self.changes("a", "a d/ d/x d/y"), "d/ was added"),
             (try Self.changes("a", "a/ a/x"), "a/ became a directory"),
             (try Self.changes("a=1 d/ d/x=1", "a=2 d/ d/x=2", ContentSelector(path: "/d")), "d/x changed"),
-            (try Self.changes("a.c b=1", "a.c b=2 c.c", ContentSelector(path: "*.c", allowsWildcard: true)), "c.c was added"),
+            (
+                try Self.changes("a.c b=1", "a.c b=2 c.c", ContentSelector(path: "*.c", allowsWildcard: true)),
+                "c.c was added"
+            ),
             (try Self.changes("a.c b=1", "a.c b=2 d/ d/x.c e/ e/y", sources), "d/x.c was added"),
             (
                 try Self.changes("a=1 d/ d/x=1 d/y d/z", "a=2 d/ d/x=2 d/y d/z", bytesMax: 100),
                 "a changed; d/ has a change, among too many files to list"
             ),
             // Listed in one build, and too large in the other.
-            (try Self.changes("d/ d/x", "d/ d/x d/y d/z", bytesMax: 70), "d/ has a change, among too many files to list"),
+            (
+                try Self.changes("d/ d/x", "d/ d/x d/y d/z", bytesMax: 70),
+                "d/ has a change, among too many files to list"
+            ),
         ]
         for (found, expected) in cases { #expect(found == expected) }
     }

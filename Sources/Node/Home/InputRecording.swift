@@ -122,5 +122,7 @@ struct InputRecording: Sendable {
 }
 
 extension SolverShell {
-    fileprivate func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] { solver.contentDigests(for: build) }
+    fileprivate func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] {
+        ContentsRead(by: build, in: solver).digests
+    }
 }

@@ -107,6 +107,10 @@ extension Node: ClusterView {
         for seed in view.seeds {
             if let error = seed.error { view.warnings.append("seed \(seed.name): \(error)") }
         }
+        let joined = Set(cluster.livePeers.map(\.address))
+        for address in await peers.seeds.addresses where !joined.contains(address) {
+            if let refusal = await cluster.refusal(by: address) { view.warnings.append(refusal) }
+        }
         return view
     }
 

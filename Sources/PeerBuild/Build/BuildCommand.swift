@@ -22,11 +22,13 @@ struct BuildCommand: AsyncParsableCommand {
         let world = BuildPlan.World(
             environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make)
         let plan = try BuildPlan(options, world)
+        if let missing = MissingDockerfile(plan.request) { throw missing }
         var request = plan.request
         request.credentials = try ShownBuild.credentials(environment)
         for remark in plan.remarks where !options.quiet { Terminal.printError("peerbuild: \(remark)") }
         let shown = ShownBuild(
-            node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach)
+            node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
+            summarises: !detach && !options.check)
         try report(try await shown.run(request))
     }
 

@@ -289,8 +289,11 @@ struct BuildPlan {
 
     private static func checkDirectory(_ path: String, _ what: String) throws(BuildPlanError) {
         var isDirectory: ObjCBool = false
-        guard FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory), isDirectory.boolValue else {
-            throw BuildPlanError("\(what) \(path) is not a directory")
+        guard FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) else {
+            throw BuildPlanError("\(what) \(path) does not exist; name a directory, such as . for the current one")
+        }
+        guard isDirectory.boolValue else {
+            throw BuildPlanError("\(what) \(path) is not a directory; name a directory, and a Dockerfile with -f")
         }
     }
 

@@ -6,6 +6,7 @@ actor ProgressDisplay {
     private static let redrawMilliseconds = 100
 
     private var printer: any ProgressPrinter
+    private(set) var summary = BuildSummary()
     private let write: @Sendable (String) -> Void
 
     init(_ printer: any ProgressPrinter, write: @escaping @Sendable (String) -> Void) {
@@ -13,7 +14,10 @@ actor ProgressDisplay {
         self.write = write
     }
 
-    func show(_ update: ProgressUpdate) { write(printer.text(for: update)) }
+    func show(_ update: ProgressUpdate) {
+        summary.note(update)
+        write(printer.text(for: update))
+    }
 
     /// Writes the end; nothing is shown after it.
     func finish() {

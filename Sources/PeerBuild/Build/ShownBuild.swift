@@ -9,10 +9,17 @@ struct ShownBuild {
     let progress: ProgressMode?
     /// Whether this process goes on in the background once the node has the files.
     var detaches = false
+    /// Whether a build that succeeds ends with a summary, in the modes that people read.
+    var summarises = false
+
+    private var mode: ProgressMode {
+        progress ?? environment["BUILDKIT_PROGRESS"].flatMap(ProgressMode.init(rawValue:)) ?? .auto
+    }
 
     func run(_ request: BuildRequest) async throws -> BuildRun.Outcome {
         let embedded = detaches ? nil : try await embeddedNode()
         let (addresses, tls) = (try addresses(embedded), node.tls)
+        let (start, summarises) = (ContinuousClock.now, summarises && mode != .quiet && mode != .rawjson)
         let result = await showing(then: { await embedded?.stop() }) { [detaches] display in
             var request = request
             if detaches {
@@ -21,24 +28,33 @@ struct ShownBuild {
                     BackgroundClient.leave(reference)
                 }
             }
-            return try await BuildRun.run(request, atAnyOf: addresses, tls: tls) { address, error in
+            let outcome = try await BuildRun.run(request, atAnyOf: addresses, tls: tls, wantsReport: summarises) {
+                address, error in
                 let reason = (error as? BuildFailure)?.message ?? "\(error)"
                 Terminal.printError(
                     "peerbuild: the node at \(address) is gone (\(reason)); the build goes on at the next one")
             } report: {
                 await display.show($0)
             }
+            return (outcome, await display.summary, start.duration(to: .now) / .seconds(1))
         }
-        return try result.get()
+        let (outcome, summary, seconds) = try result.get()
+        if summarises {
+            let columns = max(Terminal.narrowest, Terminal.columns())
+            Terminal.printError(summary.text(seconds: seconds, report: outcome.report, columns: columns))
+        }
+        return outcome
     }
 
     /// Draws the progress of `work`, which a signal cancels; `cleanUp` follows before signals end the process again.
     func showing<Value: Sendable>(
         then cleanUp: () async -> Void, _ work: @escaping @Sendable (ProgressDisplay) async throws -> Value
     ) async -> Result<Value, any Error> {
-        let mode = progress ?? environment["BUILDKIT_PROGRESS"].flatMap(ProgressMode.init(rawValue:)) ?? .auto
-        let display = ProgressDisplay(
-            mode.printer(isTerminal: Terminal.isInteractive, columns: Terminal.columns), write: Terminal.writeProgress)
+        let style = ProgressStyle(environment: environment)
+        let printer = mode.printer(
+            isTerminal: Terminal.isInteractive, style: style, columns: Terminal.columns, lines: Terminal.lines)
+        for fault in style.faults where printer is TerminalProgress { Terminal.printError("peerbuild: \(fault)") }
+        let display = ProgressDisplay(printer, write: Terminal.writeProgress)
         let build = Task { try await work(display) }
         let interrupts = Interrupts { build.cancel() }
         let drawing = Task { await display.draw() }
@@ -58,7 +74,7 @@ struct ShownBuild {
         do {
             _ = try await NodeConnection.firstListening(choice.addresses)
             return nil
-        } catch is UnreachableError {
+        } catch let error as UnreachableError where !error.failures.contains(where: \.isDenied) {
             Terminal.printError("peerbuild: no node answers at \(choice.addresses[0]); building in this process")
             return try await EmbeddedNode.start()
         }

@@ -38,7 +38,7 @@ final class UsagePrinter: Sendable {
     private func take(_ news: Peerbuild_V1_NodeUsage) {
         let ended = report.withLock { $0.take(news) }
         if case .record(let record) = news.event, purpose == .removed, format == .table {
-            Terminal.printResult("\(news.node)   \(record.id)   \(TextTable.bytes(record.size))")
+            Terminal.printResult(TextTable.paragraph("\(news.node)  \(record.id)  \(TextTable.bytes(record.size))"))
         }
         guard let ended else { return }
         if let reason = ended.error ?? ended.absence { Terminal.printError("peerbuild: node \(ended.node): \(reason)") }

@@ -62,13 +62,14 @@ struct UsageReport: Sendable, Hashable {
     private static let recordHeader = ["NODE", "ID", "TYPE", "RECLAIMABLE", "SIZE", "LAST USED", "DESCRIPTION"]
 
     /// A table of what is kept; what was removed has been shown while it went.
-    func recordTable(now: TimeInterval) -> String {
+    func recordTable(now: TimeInterval, columns: Int = Terminal.resultColumns) -> String {
         TextTable.format(
-            Self.recordHeader, sorted.flatMap { node in node.records.map { [node.node] + $0.cells(now: now) } })
+            Self.recordHeader, sorted.flatMap { node in node.records.map { [node.node] + $0.cells(now: now) } },
+            yielding: [.hidden("ID"), .below("DESCRIPTION")], columns: columns)
     }
 
     /// The nodes that have told anything, and their sum.
-    func nodeTable(_ purpose: Purpose) -> String {
+    func nodeTable(_ purpose: Purpose, columns: Int = Terminal.resultColumns) -> String {
         let nodes = sorted.filter { $0.absence == nil && ($0.error == nil || !$0.records.isEmpty) }
         let rows = nodes.map { node in
             [node.node, "\(node.records.count)", TextTable.bytes(node.size)]
@@ -77,7 +78,7 @@ struct UsageReport: Sendable, Hashable {
         }
         let header = ["NODE"] + (purpose == .kept ? ["RECORDS", "SIZE", "RECLAIMABLE"] : ["REMOVED", "SIZE"])
         let size = nodes.reduce(Int64(0)) { $0.saturatingAdd($1.size) }
-        return TextTable.format(header + ["DISK FREE"], rows) + "\nTotal: \(TextTable.bytes(size))"
+        return TextTable.format(header + ["DISK FREE"], rows, columns: columns) + "\nTotal: \(TextTable.bytes(size))"
     }
 
     private var sorted: [Node] { nodes.values.sorted { $0.node < $1.node } }
@@ -109,10 +110,13 @@ extension UsageReport.Record {
         lastUsedAt = Date(timeIntervalSince1970: message.lastUsedSeconds)
     }
 
+    /// Columns of a description in a table: commands can fill pages.
+    private static let descriptionMax = 130
+
     func cells(now: TimeInterval) -> [String] {
         [
             id, type, inUse ? "false" : "true", TextTable.bytes(size),
-            TextTable.age(now - lastUsedAt.timeIntervalSince1970), description,
+            TextTable.age(now - lastUsedAt.timeIntervalSince1970), ScreenText.cut(description, to: Self.descriptionMax),
         ]
     }
 }

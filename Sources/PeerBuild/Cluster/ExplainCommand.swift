@@ -21,11 +21,12 @@ struct ExplainCommand: AsyncParsableCommand {
         }
     }
 
-    static func table(_ response: Peerbuild_V1_ExplainResponse) -> String {
+    static func table(_ response: Peerbuild_V1_ExplainResponse, columns: Int = Terminal.resultColumns) -> String {
         let rows = response.vertices.map { vertex in
             [
                 vertex.node, vertex.outcome, String(format: "%.1fs", vertex.seconds),
-                TextTable.bytes(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)", vertex.name,
+                TextTable.bytes(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
+                ScreenText.cut(vertex.name, to: columns),
                 vertex.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " "),
             ]
         }
@@ -39,8 +40,7 @@ struct ExplainCommand: AsyncParsableCommand {
         let saved = Int64(clamping: response.bytesDeduplicated &+ response.bytesResumed &+ response.bytesLeftOut)
         let served = response.bytesServed.sorted { $0.key < $1.key }
             .map { "\($0.key) \(TextTable.bytes(Int64(clamping: $0.value)))" }.joined(separator: ", ")
-        return """
-            build \(response.ref), home \(response.home)
+        let sums = """
             executed \(response.executed), cached \(response.cached), \
             moved \(TextTable.bytes(Int64(clamping: response.bytesPulled)))\
             \(served.isEmpty ? "" : " (served by \(served))"), \
@@ -48,9 +48,13 @@ struct ExplainCommand: AsyncParsableCommand {
             saved \(TextTable.bytes(saved)) (\(kinds)), \
             registries \(TextTable.bytes(Int64(clamping: response.registryBytes))), \
             amplification \(String(format: "%.2f", amplification))
-
             """
-                + TextTable.format(["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows)
+        let attemptsYield: TextTable.Yield = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
+        let table = TextTable.format(
+            ["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows,
+            yielding: [.below("CANDIDATES"), attemptsYield], columns: columns)
+        return ["build \(response.ref), home \(response.home)", sums]
+            .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }
 
     /// Such as `a:0.3s(queue 0.2s, pull 1.2MB)`.

@@ -159,10 +159,18 @@ struct StatusReport: Codable, Hashable {
         return String(decoding: try encoder.encode(self), as: UTF8.self)
     }
 
-    func table() -> String {
-        var text = TextTable.format(Member.header, members.map(\.cells))
-        if let moved = counters.moved { text += "\n\n" + moved }
-        for warning in gossip.warnings { text += "\n\nwarning: \(warning)" }
+    func table(columns: Int = Terminal.resultColumns) -> String {
+        let platforms: TextTable.Yield =
+            Set(members.map(\.platforms)).count > 1 ? .below("PLATFORMS") : .hidden("PLATFORMS")
+        var text = TextTable.format(
+            Member.header, members.map(\.cells),
+            yielding: [
+                .below("LABELS"), platforms, .hidden("KEYS"), .hidden("AGE"), .hidden("MEMORY FREE"), .below("ADDRESS"),
+                .hidden("CPU"),
+            ], columns: columns)
+        for paragraph in (counters.moved.map { [$0] } ?? []) + gossip.warnings.map({ "warning: \($0)" }) {
+            text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
+        }
         guard !builds.isEmpty else { return text }
         let buildRows = builds.map { build in
             [
@@ -170,8 +178,9 @@ struct StatusReport: Codable, Hashable {
                 build.started,
             ]
         }
-        text += "\n\n" + TextTable.format(["BUILD", "HOME", "DONE", "CACHED", "RUNNING", "STARTED"], buildRows)
-        return text
+        let header = ["BUILD", "HOME", "DONE", "CACHED", "RUNNING", "STARTED"]
+        return text + "\n\n"
+            + TextTable.format(header, buildRows, yielding: [.below("STARTED"), .below("HOME")], columns: columns)
     }
 }
 

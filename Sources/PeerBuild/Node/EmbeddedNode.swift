@@ -11,20 +11,58 @@ internal import Sodium
 /// Its state stays, in the user's state directory (XDG Base Directory Specification), so that the next build is warm.
 struct EmbeddedNode {
     private static let stopGrace = Duration.milliseconds(200)
+    private static let name = "embedded"
+    /// Longest wait for other commands that use the state directory, and the time between two looks.
+    private static let turnLimit = Duration.seconds(3_600)
+    private static let lookPeriod = Duration.milliseconds(200)
+    /// A node writes its name into the directory soon after it has locked it.
+    private static let namingLimit = Duration.seconds(2)
 
     /// Where its client API listens: `unix:///PATH`.
     let address: String
     private let running: RunningNode
     private let directory: String
 
+    /// Whether a command has left state here.
+    static var hasState: Bool { FileManager.default.fileExists(atPath: root(ProcessInfo.processInfo.environment)) }
+
+    /// Starts the node; while another command has the state directory, it says so and waits.
     static func start() async throws -> EmbeddedNode {
         let environment = ProcessInfo.processInfo.environment
+        let start = ContinuousClock.now
+        var hasSaid = false
+        while true {
+            do {
+                return try await attempt(environment)
+            } catch NodeError.rootInUse(let root) {
+                let last = (try? String(contentsOfFile: root + "/name", encoding: .utf8)) ?? ""
+                let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
+                guard start.duration(to: .now) < (isCommand ? turnLimit : namingLimit) else {
+                    throw NodeServiceError(
+                        BuildPlanError(
+                            "another \(isCommand ? "build still" : "node") uses \(root); end it, name a node with --addr, "
+                                + "or set XDG_STATE_HOME to another directory"))
+                }
+                if isCommand, !hasSaid {
+                    hasSaid = true
+                    Terminal.printError(
+                        "peerbuild: waiting for another build that uses \(root); with `peerbuild node` running, "
+                            + "builds go side by side")
+                }
+                try await Task.sleep(for: lookPeriod)
+            } catch {
+                throw NodeServiceError(error)
+            }
+        }
+    }
+
+    private static func attempt(_ environment: [String: String]) async throws -> EmbeddedNode {
         let directory = FileManager.default.temporaryDirectory.appendingPathComponent("peerbuild-\(getpid())").path
         do {
             try FileManager.default.createDirectory(
                 atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
             var parameters = NodeParameters(
-                name: "embedded", root: root(environment), bind: PeerAddress(host: "127.0.0.1", port: 0),
+                name: name, root: root(environment), bind: PeerAddress(host: "127.0.0.1", port: 0),
                 keys: try .withoutKey())
             parameters.slots = ProcessInfo.processInfo.activeProcessorCount
             parameters.platforms = [.host]
@@ -38,7 +76,7 @@ struct EmbeddedNode {
             return EmbeddedNode(address: "unix://" + socket, running: running, directory: directory)
         } catch {
             try? FileManager.default.removeItem(atPath: directory)
-            throw NodeServiceError(error)
+            throw error
         }
     }
 

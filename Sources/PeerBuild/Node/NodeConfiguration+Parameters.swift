@@ -7,9 +7,21 @@ internal import Registry
 internal import Sodium
 
 extension NodeConfiguration {
+    private static func keys(in file: String) throws -> ClusterKeyRing {
+        do {
+            return try ClusterKeyRing(file: file)
+        } catch SodiumError.file(_, _, let code, let text) {
+            let remedy =
+                code == ENOENT
+                ? "copy it from a node of the cluster, or make the first one with `(umask 077; peerbuild keygen > \(file))`"
+                : "give the node's user a file with the key, of mode 600"
+            throw NodeConfigurationError(faults: ["--cluster-key-file: \(file) cannot be read (\(text)); \(remedy)"])
+        }
+    }
+
     /// What the runtime is started with: files read, defaults of the machine filled in.
     func parameters() throws -> NodeParameters {
-        let keys = try clusterKeyFile.map { try ClusterKeyRing(file: $0) } ?? ClusterKeyRing.withoutKey()
+        let keys = try clusterKeyFile.map(Self.keys) ?? ClusterKeyRing.withoutKey()
         guard let bind = PeerAddress(bind) else {
             throw NodeConfigurationError(faults: ["--bind: \"\(bind)\" is not HOST:PORT"])
         }

@@ -18,9 +18,12 @@ package struct UVError: Error, Hashable, Sendable, CustomStringConvertible {
     /// libuv's short name of the code, for example `EADDRINUSE`.
     package var name: String { String(cString: uv_err_name(code)) }
 
+    /// What went wrong without the call, for example `address already in use (EADDRINUSE)`.
+    package var reason: String { "\(String(cString: uv_strerror(code))) (\(name))" }
+
     package var description: String {
         let what = subject.isEmpty ? call : "\(call) \(subject)"
-        return "\(what): \(String(cString: uv_strerror(code))) (\(name))"
+        return "\(what): \(reason)"
     }
 
     package var isAddressInUse: Bool { code == UV_EADDRINUSE.rawValue }

@@ -14,18 +14,20 @@ extension BuildRun {
     /// The request is made again as it was, under the same reference: its steps that ran elsewhere are found there, or joined,
     /// and the node asks only for files that have no copy in the cluster.
     ///
-    /// `lost` hears of each node that died, and how that showed.
+    /// `lost` hears of each node that died, and how that showed. With `wantsReport` the node is asked for one at the end.
     ///
     /// - Throws: what the build failed with; `UnreachableError` when no node answers.
     package static func run(
-        _ request: BuildRequest, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?,
+        _ request: BuildRequest, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
         lost: @Sendable (NodeAddress, any Error) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
         let reference = randomID()
         do {
             return try await inTurns(at: addresses, tls: tls, lost: lost) { connection in
-                try await BuildRun(request, on: connection, reference: reference).run(report)
+                var outcome = try await BuildRun(request, on: connection, reference: reference).run(report)
+                if wantsReport { outcome.report = await connection.report(of: reference) }
+                return outcome
             }
         } catch var failure as BuildFailure where failure.isConnectionLost {
             failure.message +=

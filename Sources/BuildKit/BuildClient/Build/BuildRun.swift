@@ -15,6 +15,8 @@ package struct BuildRun: Sendable {
         package var exporterResponse: [String: String]
         /// Metadata of the frontend's result, such as `result.json` of a subrequest.
         package var metadata: [String: [UInt8]]
+        /// For a summary, if one was wanted and the node gave this.
+        package var report: BuildSummary.Report?
     }
 
     /// Seconds without an event after which the end of progress is not waited for any longer.

@@ -6,6 +6,11 @@ extension Peerbuild_V1_ExplainResponse {
     package func jsonText() throws -> String { try jsonString() }
 }
 
+extension Peerbuild_V1_WhyResponse {
+    /// One line of protobuf's JSON form.
+    package func jsonText() throws -> String { try jsonString() }
+}
+
 extension Moby_Buildkit_V1_UsageRecord {
     /// When it was made, in Unix seconds.
     package var createdSeconds: Double { Double(createdAt.seconds) + Double(createdAt.nanos) / 1e9 }

@@ -85,7 +85,11 @@ extension NodeConnection {
             guard error.code != .unimplemented else {
                 throw CallFailure("\(address) does not know `\(name)`; is it a PeerBuild node of this version?")
             }
-            throw CallFailure("\(name) failed at \(address): \(error.message)")
+            var text = "\(name) failed at \(address): \(error.message)"
+            if case .tcp = address, error.code == .unavailable {
+                text += "; check that this is a node's --addr, not its --bind, and whether it needs --tlscacert"
+            }
+            throw CallFailure(text)
         }
     }
 }

@@ -1,4 +1,5 @@
 package import ClientProtocol
+internal import Foundation
 package import GRPCCore
 package import HTTP2
 
@@ -85,7 +86,8 @@ package struct NodeConnection: Sendable {
                     )
                 }
             } catch {
-                failures.append(UnreachableError.Failure(address: address, reason: reason(error)))
+                let isDenied = (error as? SocketError)?.number == EACCES
+                failures.append(UnreachableError.Failure(address: address, reason: reason(error), isDenied: isDenied))
             }
         }
         throw UnreachableError(failures: failures)
@@ -131,12 +133,23 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
     package struct Failure: Sendable {
         package let address: NodeAddress
         package let reason: String
+        /// Whether the system keeps this user from the socket; a node may well be there.
+        package var isDenied = false
     }
 
     package let failures: [Failure]
 
     package var description: String {
-        "no node reachable: " + failures.map { "\($0.address) (\($0.reason))" }.joined(separator: ", ")
+        if case .unix(let path) = failures.first(where: \.isDenied)?.address {
+            let group = (try? FileManager.default.attributesOfItem(atPath: path))?[.groupOwnerAccountName] as? String
+            let remedy =
+                group.flatMap {
+                    $0 == "root" ? nil : "join its group with `sudo usermod -aG \($0) $USER` and log in anew"
+                }
+                ?? "have the socket and its directory given to a group of yours (chgrp)"
+            return "you have no permission to use the node's socket \(path); run the command with sudo, or \(remedy)"
+        }
+        return "no node reachable: " + failures.map { "\($0.address) (\($0.reason))" }.joined(separator: ", ")
             + "; start one with `peerbuild node`, or name another with --addr or PEERBUILD_HOST"
     }
 }

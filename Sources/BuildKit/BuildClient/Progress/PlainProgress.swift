@@ -58,6 +58,7 @@ package struct PlainProgress: ProgressPrinter {
             if step.vertex.completed != nil { close(step.vertex, &lines) }
             guard !lines.isEmpty || !step.isShown else { continue }
             steps[digest]?.isShown = true
+            if !step.isShown, focused == digest { out += "#\(step.number) \(step.vertex.name)\n" }
             focus(digest, &out)
             out += lines
         }
@@ -75,6 +76,8 @@ package struct PlainProgress: ProgressPrinter {
         let isRestarted =
             steps[vertex.digest]?.isEnded == true && steps[vertex.digest]?.vertex.started != vertex.started
         if isRestarted, !vertex.isCached { steps[vertex.digest]?.isEnded = false }
+        // Its header comes again when it names another node.
+        if steps[vertex.digest]?.vertex.name != vertex.name { steps[vertex.digest]?.isShown = false }
         steps[vertex.digest]?.vertex = vertex
     }
 

@@ -13,9 +13,12 @@ package enum ProgressMode: String, Sendable, CaseIterable {
     case auto, tty, plain, quiet, rawjson
 
     /// The printer of a mode; `auto` is `tty` on a terminal and `plain` elsewhere.
-    package func printer(isTerminal: Bool, columns: @escaping @Sendable () -> Int) -> any ProgressPrinter {
+    package func printer(
+        isTerminal: Bool, style: ProgressStyle = ProgressStyle(), columns: @escaping @Sendable () -> Int,
+        lines: (@Sendable () -> Int)? = nil
+    ) -> any ProgressPrinter {
         switch self {
-        case .auto where isTerminal, .tty: TerminalProgress(columns: columns)
+        case .auto where isTerminal, .tty: TerminalProgress(style: style, columns: columns, lines: lines)
         case .auto, .plain: PlainProgress()
         case .quiet: QuietProgress()
         case .rawjson: JSONProgress()

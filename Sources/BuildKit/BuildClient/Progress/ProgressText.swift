@@ -35,6 +35,18 @@ enum ProgressText {
         return status.completed == nil ? text : text + " done"
     }
 
+    /// The name of a step in at most so many columns; the node at its end stays when the rest is cut.
+    static func step(_ name: String, columns: Int) -> String {
+        guard let mark = name.range(of: " @", options: .backwards), !name[mark.upperBound...].contains(" ") else {
+            return ScreenText.cut(name, to: columns)
+        }
+        let line = ScreenText.oneLine(name)
+        guard ScreenText.width(of: line) > columns else { return line }
+        // Names of nodes differ at their ends.
+        let node = " @" + ScreenText.oneLine(String(name[mark.upperBound...].suffix(max(0, columns / 3))))
+        return ScreenText.cut(String(name[..<mark.lowerBound]), to: columns - ScreenText.width(of: node)) + node
+    }
+
     /// Lines of output without control characters that would move the cursor.
     static func printable(_ bytes: some Sequence<UInt8>) -> String {
         let text = String(decoding: Array(bytes), as: UTF8.self)

@@ -1,18 +1,21 @@
 /// `--progress tty`: a block that is redrawn in place, with the last lines of what is running.
 package struct TerminalProgress: ProgressPrinter {
-    /// Vertices that are drawn; older ones that are done give way.
-    private static let rowsMax = 24
-    /// Lines of output of a running vertex.
-    private static let logLinesMax = 6
+    /// Lines of a screen whose height is not known.
+    private static let defaultLines = 24
+    /// Lines of output of a failed vertex that are repeated at the end.
+    private static let tailLinesMax = 20
 
     private struct Row {
         var vertex: ProgressUpdate.Vertex
         var statuses: [ProgressUpdate.Status] = []
         var lines: [String] = []
         var partial: [UInt8] = []
+        var hasWarning = false
     }
 
     private let columns: @Sendable () -> Int
+    private let screenLines: (@Sendable () -> Int)?
+    private let style: ProgressStyle
     private var rows: [Row] = []
     private var indexes: [String: Int] = [:]
     private var known: Set<String> = []
@@ -21,7 +24,15 @@ package struct TerminalProgress: ProgressPrinter {
     private var drawnLines = 0
     private var hasNews = false
 
-    package init(columns: @escaping @Sendable () -> Int) { self.columns = columns }
+    /// `columns` and `lines` give the size of the screen, which may change.
+    package init(
+        style: ProgressStyle = ProgressStyle(), columns: @escaping @Sendable () -> Int,
+        lines: (@Sendable () -> Int)? = nil
+    ) {
+        self.style = style
+        self.columns = columns
+        screenLines = lines
+    }
 
     package mutating func text(for update: ProgressUpdate) -> String {
         hasNews = true
@@ -38,6 +49,7 @@ package struct TerminalProgress: ProgressPrinter {
         }
         for status in update.statuses { take(status) }
         for log in update.logs { take(log) }
+        for index in update.warnings.compactMap({ indexes[$0.vertex] }) { rows[index].hasWarning = true }
         return ""
     }
 
@@ -60,7 +72,7 @@ package struct TerminalProgress: ProgressPrinter {
             rows[index].lines.append("\(age) \(line)")
             rows[index].partial.removeSubrange(...newline)
         }
-        rows[index].lines = rows[index].lines.suffix(20)
+        rows[index].lines = rows[index].lines.suffix(max(Self.tailLinesMax, style.logLines))
     }
 
     package mutating func tick(at now: Int64) -> String {
@@ -72,7 +84,7 @@ package struct TerminalProgress: ProgressPrinter {
     package mutating func end(at now: Int64) -> String {
         let failures = rows.filter { !$0.vertex.error.isEmpty && !$0.vertex.error.hasSuffix("context canceled") }
         return redraw(at: now, isLast: true)
-            + failures.map { FailedStep(name: $0.vertex.name, tail: $0.lines).text }.joined()
+            + failures.map { FailedStep(name: $0.vertex.name, tail: $0.lines.suffix(Self.tailLinesMax)).text }.joined()
     }
 
     private mutating func redraw(at now: Int64, isLast: Bool) -> String {
@@ -81,37 +93,53 @@ package struct TerminalProgress: ProgressPrinter {
         let done = rows.count { $0.vertex.completed != nil }
         let state = isLast ? (rows.contains { !$0.vertex.error.isEmpty } ? " ERROR" : " FINISHED") : ""
         let elapsed = ProgressText.seconds(now - (began ?? now))
-        var lines = ["[+] Building \(elapsed)s (\(done)/\(known.count))\(state)"]
-        for row in isLast ? rows[...] : rows.suffix(Self.rowsMax) {
-            lines += draw(row, at: now, width: width, isLast: isLast)
+        var lines = [ScreenText.cut("[+] Building \(elapsed)s (\(done)/\(known.count))\(state)", to: width)]
+        for (row, details) in isLast ? rows.map({ ($0, 0) }) : fitting() {
+            lines.append(draw(row, at: now, width: width))
+            lines += self.details(of: row, width: width).suffix(details)
         }
         let up = drawnLines > 0 ? "\u{1B}[\(drawnLines)A" : ""
         drawnLines = lines.count
-        return up + "\u{1B}[0J" + lines.map { String($0.prefix(width)) + "\n" }.joined()
+        return up + "\u{1B}[0J" + lines.map { $0 + "\n" }.joined()
     }
 
-    private func draw(_ row: Row, at now: Int64, width: Int, isLast: Bool) -> [String] {
-        let vertex = row.vertex
-        let mark =
-            vertex.error.hasSuffix("context canceled")
-            ? "CANCELED "
-            : !vertex.error.isEmpty
-                ? "ERROR "
-                : vertex.isCached ? "CACHED " : ""
-        let elapsed = ProgressText.seconds((vertex.completed ?? now) - (vertex.started ?? now)) + "s"
-        var lines = [Self.line(" => \(mark)\(vertex.name)", elapsed, width: width)]
-        guard vertex.completed == nil, !isLast else { return lines }
-        for status in row.statuses where status.completed == nil {
-            lines.append(Self.line(" => => \(ProgressText.status(status))", "", width: width))
+    /// The rows that fit on the screen, each with the number of lines below it: the cursor cannot go back above its top.
+    ///
+    /// Running steps come first, then their output in equal shares, then the newest steps that are done.
+    private func fitting() -> [(Row, Int)] {
+        var room = max(1, (screenLines?() ?? Self.defaultLines) - 2)
+        let running = rows.indices.filter { rows[$0].vertex.completed == nil }.prefix(room)
+        room -= running.count
+        var shown: [(index: Int, details: Int)] = []
+        for (number, index) in running.enumerated() {
+            let wanted =
+                rows[index].statuses.count { $0.completed == nil } + min(rows[index].lines.count, style.logLines)
+            let details = min(wanted, room / (running.count - number))
+            shown.append((index, details))
+            room -= details
         }
-        lines += row.lines.suffix(Self.logLinesMax).map { " => => # \($0)" }
-        return lines
+        shown += rows.indices.filter { rows[$0].vertex.completed != nil }.suffix(room).map { ($0, 0) }
+        return shown.sorted { $0.index < $1.index }.map { (rows[$0.index], $0.details) }
     }
 
-    /// Text on the left, time at the right edge.
-    private static func line(_ text: String, _ time: String, width: Int) -> String {
-        let room = width - time.count - 2
-        guard text.count < room else { return text.prefix(room) + "  " + time }
-        return text + String(repeating: " ", count: room - text.count + 2) + time
+    private func details(of row: Row, width: Int) -> [String] {
+        guard row.vertex.completed == nil else { return [] }
+        let statuses = row.statuses.filter { $0.completed == nil }
+        return statuses.map { ScreenText.cut(" => => \(ProgressText.status($0))", to: width) }
+            + row.lines.suffix(style.logLines).map { style.output(ScreenText.cut(" => => # \($0)", to: width)) }
+    }
+
+    /// The name on the left, the time at the right edge.
+    private func draw(_ row: Row, at now: Int64, width: Int) -> String {
+        let vertex = row.vertex
+        let (word, mark): (String, ProgressStyle.Mark) =
+            vertex.error.hasSuffix("context canceled")
+            ? ("CANCELED ", .cancel)
+            : !vertex.error.isEmpty
+                ? ("ERROR ", .error) : (vertex.isCached ? "CACHED " : "", row.hasWarning ? .warning : .run)
+        let time = ProgressText.seconds((vertex.completed ?? now) - (vertex.started ?? now)) + "s"
+        let text = ProgressText.step(" => \(word)\(vertex.name)", columns: width - time.count - 2)
+        let line = text + String(repeating: " ", count: max(0, width - time.count - ScreenText.width(of: text))) + time
+        return vertex.completed == nil ? line : style.finished(line, mark)
     }
 }

@@ -200,6 +200,7 @@ package actor ClusterShell: PeerDialer {
     /// What may happen often and is logged once a minute.
     private enum Cause: Hashable {
         case seed(PeerAddress)
+        case refusal(PeerAddress)
         case stall, clock, records, malformed, identity, givenUp, address, blocked, members, overload
     }
 
@@ -211,6 +212,17 @@ package actor ClusterShell: PeerDialer {
             metadata: metadata)
     }
 
+    /// Says that a seed takes connections and ends them, as a node does that has another key; nil when it does not.
+    ///
+    /// A node tells a stranger nothing, so the reason is a guess.
+    package func refusal(by seed: PeerAddress) -> String? {
+        guard case .handshakeFailed(_, let reason) = links.assumeIsolated({ $0.dialFailure(at: seed) }),
+            reason != WireError.selfDialed, !reason.hasPrefix(WireError.silentHandshake)
+        else { return nil }
+        return "seed \(seed) refuses this node: it probably has another cluster key or cluster name (\(reason)); "
+            + "give both the same --cluster-key-file and --cluster-name, and --join the seed's --bind address"
+    }
+
     private func logClockJump(_ step: Duration) {
         let seconds = (step.inSeconds * 10).rounded() / 10
         log(.clock, .warning, "the wall clock was set by \(seconds) s; gossip uses the monotonic clock")
@@ -219,7 +231,9 @@ package actor ClusterShell: PeerDialer {
     private func log(_ notice: GossipNotice) {
         switch notice {
         case .seedUnreachable(let address):
-            log(.seed(address), .warning, "seed \(address) does not answer; retrying until it does")
+            let refusal = refusal(by: address)
+            let silence = "seed \(address) does not answer; check that a node runs there with that --bind"
+            log(refusal == nil ? .seed(address) : .refusal(address), .warning, "\(refusal ?? silence); retrying")
         case .seedReached(let address, let peer): logger.info("seed \(address) answers", metadata: ["id": "\(peer)"])
         case .identityConflict(let address):
             let text =

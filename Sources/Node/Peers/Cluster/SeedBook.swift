@@ -59,6 +59,9 @@ package actor SeedBook {
         logger.warning("seed \(entries[index].name): \(reason); retrying until it resolves")
     }
 
+    /// What the names meant when they were last looked up.
+    package var addresses: [PeerAddress] { entries.flatMap(\.addresses) }
+
     package var views: [SeedView] {
         var views = entries.map {
             SeedView(name: $0.name, addresses: $0.addresses.map(\.description), error: $0.error)

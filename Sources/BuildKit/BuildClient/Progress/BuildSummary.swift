@@ -1,0 +1,149 @@
+internal import Foundation
+
+/// The last lines of a build: its time, cache hits, critical path, moved bytes, and its time on one node.
+package struct BuildSummary: Sendable {
+    /// What the home node knows of a build beyond its progress.
+    package struct Report: Sendable, Hashable {
+        /// One vertex, as `peerbuild explain` has it.
+        struct Step: Sendable, Hashable {
+            var node: String
+            var outcome: String
+            var seconds: Double
+        }
+
+        var home = ""
+        /// Steps that the home runs at once, and live nodes; 0 from an older node.
+        var slots = 0
+        var nodes = 0
+        var peerBytes: Int64 = 0
+        var registryBytes: Int64 = 0
+        /// By digest.
+        var steps: [String: Step] = [:]
+    }
+
+    /// A step that was not cached.
+    private struct Run {
+        var vertex: ProgressUpdate.Vertex
+        var seconds: Double
+    }
+
+    /// Steps of the critical path, and nodes, that are named.
+    private static let namedMax = 3
+    private static let labelColumns = 17
+
+    private var vertices: [String: ProgressUpdate.Vertex] = [:]
+    /// Bytes of the client's directories, by vertex.
+    private var sent: [String: Int64] = [:]
+
+    /// Of a build that has shown nothing yet.
+    package init() {}
+
+    /// Takes note of the build's progress.
+    package mutating func note(_ update: ProgressUpdate) {
+        for vertex in update.vertices { vertices[vertex.digest] = vertex }
+        for status in update.statuses where status.id.hasPrefix("transferring ") {
+            sent[status.vertex] = max(sent[status.vertex] ?? 0, status.current)
+        }
+    }
+
+    /// The summary of a build that took `seconds` in all, in lines of at most `columns`; a buildkitd gives no `report`.
+    package func text(seconds: Double, report: Report?, columns: Int) -> String {
+        // Inputs end before the steps that take them.
+        let steps = vertices.values.filter { vertex in
+            guard vertex.completed != nil, vertex.error.isEmpty else { return false }
+            if let known = report?.steps[vertex.digest] { return known.outcome != "loaded" }
+            return vertex.isCached || report == nil && !vertex.inputs.isEmpty
+        }.sorted { ($0.completed ?? 0, $0.digest) < ($1.completed ?? 0, $1.digest) }
+        let runs = steps.filter { !$0.isCached }.map { vertex in
+            let shown = Double((vertex.completed ?? 0) &- (vertex.started ?? 0)) / 1e9
+            return Run(vertex: vertex, seconds: max(0, report?.steps[vertex.digest]?.seconds ?? shown))
+        }
+        var lines = ScreenText.wrapped(Self.headline(steps, seconds: seconds, report), to: columns)
+        let room = columns - Self.labelColumns
+        func add(_ label: String, _ texts: [String]) {
+            for (index, text) in texts.enumerated() {
+                let start = index == 0 ? "  " + label : ""
+                lines.append(start + String(repeating: " ", count: Self.labelColumns - start.count) + text)
+            }
+        }
+        add("critical path", Self.describe(Self.criticalPath(runs), columns: room))
+        let moved = [
+            (sent.values.reduce(0, &+), "from this client"), (report?.peerBytes ?? 0, "between nodes"),
+            (report?.registryBytes ?? 0, "from registries"),
+        ].filter { $0.0 > 0 }.map { "\(ProgressText.bytes($0.0)) \($0.1)" }
+        add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: room))
+        if let report, report.nodes > 1, report.slots > 0, !runs.isEmpty {
+            add("on one node", ScreenText.wrapped(Self.alone(runs, seconds: seconds, report), to: room))
+        }
+        return "\n" + lines.joined(separator: "\n")
+    }
+
+    private static func time(_ seconds: Double) -> String { String(format: "%.1fs", seconds) }
+
+    private static func count(_ number: Int, _ thing: String) -> String {
+        "\(number) \(thing)\(number == 1 ? "" : "s")"
+    }
+
+    private static func headline(_ steps: [ProgressUpdate.Vertex], seconds: Double, _ report: Report?) -> String {
+        let known = steps.compactMap { report?.steps[$0.digest] }
+        let cached = steps.count(where: \.isCached)
+        let (atPeers, shared) = (known.count { $0.outcome == "cached-peer" }, known.count { $0.outcome == "merged" })
+        var text = "Built in \(time(seconds)): \(count(steps.count, "step")), \(cached) cached"
+        if atPeers > 0 { text += " (\(atPeers) found at other nodes)" }
+        if shared > 0 { text += ", \(shared) shared with other builds" }
+        guard steps.count > cached + shared else { return text }
+        text += ", \(steps.count - cached - shared) ran"
+        let nodes = Set(known.filter { $0.outcome == "executed" }.map(\.node)).sorted()
+        guard (report?.nodes ?? 0) > 1, !nodes.isEmpty else { return text }
+        return text + " at " + (nodes.count > namedMax ? "\(nodes.count) nodes" : nodes.joined(separator: ", "))
+    }
+
+    /// The chain of steps that took longest, each on the result of the one before.
+    private static func criticalPath(_ runs: [Run]) -> [Run] {
+        var places: [String: Int] = [:]
+        var chains: [(seconds: Double, before: Int?)] = []
+        for run in runs {
+            let before = run.vertex.inputs.compactMap { places[$0] }.max { chains[$0].seconds < chains[$1].seconds }
+            places[run.vertex.digest] = chains.count
+            chains.append((run.seconds + (before.map { chains[$0].seconds } ?? 0), before))
+        }
+        guard let last = chains.indices.max(by: { chains[$0].seconds < chains[$1].seconds }) else { return [] }
+        return sequence(first: last) { chains[$0].before }.reversed().map { runs[$0] }
+    }
+
+    private static func describe(_ path: [Run], columns: Int) -> [String] {
+        guard !path.isEmpty else { return [] }
+        let total = path.reduce(0) { $0 + $1.seconds }
+        // Steps of less than a twentieth are not what a build waits for.
+        let longest = path.indices.filter { path[$0].seconds >= max(0.05, total / 20) }
+            .sorted { path[$0].seconds > path[$1].seconds }.prefix(namedMax).sorted()
+        return ["\(time(total)) in \(count(path.count, "step"))"]
+            + longest.map { ProgressText.step("\(time(path[$0].seconds)) \(path[$0].vertex.name)", columns: columns) }
+    }
+
+    /// The same steps, each as long as it was, in the slots of the home node; the rest of the build stays as it was.
+    private static func alone(_ runs: [Run], seconds: Double, _ report: Report) -> String {
+        guard runs.contains(where: { report.steps[$0.vertex.digest]?.node != report.home }) else {
+            return "the same: all ran at \(report.home)"
+        }
+        var slots = [Double](repeating: 0, count: min(report.slots, runs.count))
+        var ends: [String: Double] = [:]
+        var (busy, busyUntil) = (Int64(0), Int64.min)
+        let begun = runs.enumerated().sorted { ($0.1.vertex.started ?? 0, $0.0) < ($1.1.vertex.started ?? 0, $1.0) }
+        for (_, run) in begun {
+            let ready = run.vertex.inputs.compactMap { ends[$0] }.max() ?? 0
+            // The slot that has been free for the shortest time, so that others stay for steps that are ready sooner.
+            let slot =
+                slots.indices.filter { slots[$0] <= ready }.max { slots[$0] < slots[$1] }
+                ?? slots.indices.min { slots[$0] < slots[$1] } ?? 0
+            slots[slot] = max(ready, slots[slot]) + run.seconds
+            ends[run.vertex.digest] = slots[slot]
+            let (start, end) = (run.vertex.started ?? 0, run.vertex.completed ?? 0)
+            busy &+= max(0, end &- max(start, busyUntil))
+            busyUntil = max(busyUntil, end)
+        }
+        let estimate = max(0, seconds - Double(busy) / 1e9) + (slots.max() ?? 0)
+        let ratio = String(format: "%.1f", estimate / max(seconds, 0.001))
+        return "about \(time(estimate)) at \(report.home) with \(count(report.slots, "slot")), \(ratio) times as long"
+    }
+}

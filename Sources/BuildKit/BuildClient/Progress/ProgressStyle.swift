@@ -1,0 +1,65 @@
+/// Colours and lines of output of `--progress tty`, from the variables that buildx and buildctl read.
+package struct ProgressStyle: Sendable, Hashable {
+    /// What a finished line says of its step.
+    enum Mark: String, CaseIterable {
+        case run, cancel, error, warning
+    }
+
+    private static let names = ["black", "red", "green", "yellow", "blue", "magenta", "cyan", "white"]
+    /// More lines fit on no screen.
+    private static let logLinesMax = 1_000
+
+    /// Parameters of ECMA-48's "select graphic rendition"; none without colours.
+    private var colours: [Mark: String] = [:]
+    /// Lines of output under a running step.
+    private(set) var logLines = 6
+    /// Parts of the variables that mean nothing, each with the remedy; they have no effect.
+    package private(set) var faults: [String] = []
+
+    /// No colours.
+    package init() {}
+
+    /// Reads `NO_COLOR`, `BUILDKIT_COLORS` and `BUILDKIT_TTY_LOG_LINES`.
+    package init(environment: [String: String]) {
+        if let text = environment["BUILDKIT_TTY_LOG_LINES"], !text.isEmpty {
+            if let count = Int(text), count > 0 {
+                logLines = min(count, Self.logLinesMax)
+            } else {
+                faults.append("BUILDKIT_TTY_LOG_LINES=\(text) is ignored; give a number of lines, 1 or more")
+            }
+        }
+        guard environment["NO_COLOR", default: ""].isEmpty else { return }
+        colours = [.run: "34", .cancel: "33", .warning: "33", .error: "31"]
+        for part in environment["BUILDKIT_COLORS", default: ""].split(separator: ":") {
+            let sides = part.lowercased().split(separator: "=")
+            guard sides.count == 2, let mark = Mark(rawValue: String(sides[0])), let colour = Self.colour(sides[1])
+            else {
+                faults.append(
+                    "\"\(part)\" in BUILDKIT_COLORS is ignored; write run, cancel, error or warning, then = and a "
+                        + "colour such as green, light-red or 255,128,0")
+                continue
+            }
+            colours[mark] = colour
+        }
+    }
+
+    private static func colour(_ text: Substring) -> String? {
+        if text == "default" { return "39" }
+        let isLight = text.hasPrefix("light-")
+        if let index = names.firstIndex(of: String(text.dropFirst(isLight ? "light-".count : 0))) {
+            return "\((isLight ? 90 : 30) + index)"
+        }
+        let parts = text.split(separator: ",", omittingEmptySubsequences: false)
+        let levels = parts.compactMap { UInt8($0) }
+        guard parts.count == 3, levels.count == 3 else { return nil }
+        // Terminals of 256 colours have a cube of 6 × 6 × 6 from 16 on.
+        return "38;5;\(16 + levels.reduce(0) { $0 * 6 + Int($1) / 43 })"
+    }
+
+    func finished(_ line: String, _ mark: Mark) -> String { colours[mark].map { Self.paint(line, $0) } ?? line }
+
+    /// Output of steps is faint.
+    func output(_ line: String) -> String { colours.isEmpty ? line : Self.paint(line, "2") }
+
+    private static func paint(_ line: String, _ code: String) -> String { "\u{1B}[\(code)m\(line)\u{1B}[0m" }
+}

@@ -1,0 +1,71 @@
+internal import ArgumentParser
+internal import BuildClient
+internal import ClientProtocol
+
+/// `peerbuild why`.
+struct WhyCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "why", abstract: "Tells which file or argument made a step run again.",
+        discussion: "Any node answers, for the builds of all nodes and clients that have ended.")
+
+    @OptionGroup var node: NodeOptions
+    @Option(help: "Reference of the build (default: the last one with such a step).") var build: String?
+    @Option(help: "Reference of the build to compare with (default: the last one like it).") var against: String?
+    @Option(help: "table or json.") var format = StatusCommand.Format.table
+    @Argument(help: "A part of the step's name, such as make or 3/5 (default: all steps that ran).")
+    var step: [String] = []
+
+    func run() async throws {
+        let (step, build, against) = (step.joined(separator: " "), build ?? "", against ?? "")
+        let ask: @Sendable (NodeConnection) async throws -> Peerbuild_V1_WhyResponse = {
+            try await $0.why(step: step, build: build, against: against)
+        }
+        let response = try await node.withAnyNode(ask)
+        switch format {
+        case .json: Terminal.printResult(try response.jsonText())
+        case .table: Terminal.printResult(Self.text(response, columns: Terminal.resultColumns))
+        }
+    }
+
+    static func text(_ response: Peerbuild_V1_WhyResponse, columns: Int) -> String {
+        guard !response.steps.isEmpty else { return "build \(response.ref): no step ran" }
+        var against: [String] = []
+        for step in response.steps where !step.against.isEmpty && !against.contains(step.against) {
+            against.append(step.against)
+        }
+        let compared = against.count == 1 ? ", compared with \(against[0])" : ""
+        var lines = ScreenText.wrapped("build \(response.ref)\(compared)", to: columns)
+        func add(_ text: String, indent: Int) {
+            lines += ScreenText.wrapped(text, to: columns - indent).map { String(repeating: " ", count: indent) + $0 }
+        }
+        for step in response.steps {
+            lines += ["", ScreenText.cut(step.name, to: columns)]
+            let compared = against.count > 1 && !step.against.isEmpty ? " (compared with \(step.against))" : ""
+            add(outcome(of: step) + compared + (step.reasons.isEmpty ? "" : ", because"), indent: 2)
+            var origin = ""
+            for reason in step.reasons {
+                if reason.origin != origin, reason.kind != "more" {
+                    origin = reason.origin
+                    let place = origin.isEmpty ? "of the step itself" : "of the earlier step \(origin)"
+                    add(ScreenText.cut(place, to: columns - 5) + ":", indent: 4)
+                }
+                add(reason.text, indent: step.reasons.allSatisfy(\.origin.isEmpty) ? 4 : 6)
+            }
+        }
+        if response.stepsLeftOut > 0 { lines += ["", "and \(response.stepsLeftOut) more steps; name one to see it"] }
+        return lines.joined(separator: "\n")
+    }
+
+    private static func outcome(of step: Peerbuild_V1_WhyResponse.Step) -> String {
+        let place = step.node.isEmpty ? "" : " at \(step.node)"
+        return switch step.outcome {
+        case "cached": "was cached" + place
+        case "read": "is read anew in each build; ask about a step that uses it"
+        case "shared" where step.reasons.isEmpty: "was cached\(place): another build had just made it"
+        case "shared": "ran\(place), once for several builds"
+        case "failed": "ran\(place) and failed; it was not cached"
+        case "unfinished": "did not end before the build did; it was not cached"
+        default: "ran" + place
+        }
+    }
+}

@@ -1,0 +1,65 @@
+internal import BuildClient
+internal import ClientProtocol
+internal import SwiftProtobuf
+internal import Testing
+
+@testable internal import PeerBuild
+
+/// Tables with the longest names and addresses that nodes can have.
+struct TableWidthTests {
+    private static let node = String(repeating: "long-name-", count: 6) + "1234"
+    private static let address = "[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:65535"
+    private static let step = "[linux/arm64 build 12/30] RUN " + String(repeating: "make 日本語\n", count: 60)
+    private static let id = String(repeating: "0123456789abcdef", count: 4)
+
+    private static func status(_ name: String, _ address: String, conditions: [String]) -> StatusReport {
+        var member = StatusReport.Member(
+            name: name, address: address, state: "alive", incarnation: 1, slots: 128, running: 128, queued: 4_096,
+            labels: conditions.isEmpty ? [:] : ["zone": id], platforms: ["linux/amd64", "linux/arm64"],
+            cacheKeys: 1_000_000, cacheBytes: 999_000_000_000, version: "1")
+        (member.conditions, member.loadAgeSeconds, member.diskFree) = (conditions, 1, 999_000_000_000)
+        return StatusReport(members: [member], builds: [])
+    }
+
+    private static func tables(columns: Int) -> [String] {
+        var status = Self.status(node, address, conditions: ["udp-blocked", "unable", "no-control-groups"])
+        status.builds = [
+            .init(
+                ref: id, home: node, vertices: 999, completed: 1, cached: 1, running: 1, started: "2026-01-02T03:04:05Z"
+            )
+        ]
+        (status.gossip.warnings, status.counters.layerBytesPulled) = ([step], 999_000_000)
+        var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
+        (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)
+        vertex.candidates = [.with { $0.node = node }, .with { $0.node = node }]
+        (explained.ref, explained.home, explained.vertices, explained.bytesServed) = (id, node, [vertex], [node: 1])
+        var (news, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
+        (news.node, news.record.id) = (node, id)
+        news.record.description_p = step
+        news.record.recordType = "source.git.checkout"
+        _ = usage.take(news)
+        var why = Peerbuild_V1_WhyResponse.Step()
+        (why.name, why.node, why.against) = (step, node, id)
+        why.reasons = [.with { ($0.text, $0.origin) = (id + id, step) }]
+        return [
+            status.table(columns: columns), ExplainCommand.table(explained, columns: columns),
+            usage.recordTable(now: 0, columns: columns), usage.nodeTable(.kept, columns: columns),
+            WhyCommand.text(.with { $0.steps = [why] }, columns: columns),
+        ]
+    }
+
+    @Test(arguments: [40, 80, 120])
+    func `no line is wider than the screen`(columns: Int) {
+        for table in Self.tables(columns: columns) {
+            let widest = table.split(separator: "\n").map { ScreenText.width(of: $0) }.max() ?? 0
+            #expect(widest <= columns, "\(table)")
+        }
+    }
+
+    @Test func `an address stays whole, and an ordinary member has one line`() {
+        let tables = Self.tables(columns: 80)
+        #expect(tables[0].contains(Self.address), "\(tables[0])")
+        let usual = Self.status("builder-1", "10.0.0.11:7946", conditions: []).table(columns: 80)
+        #expect(usual.split(separator: "\n").count == 2, "\(usual)")
+    }
+}
