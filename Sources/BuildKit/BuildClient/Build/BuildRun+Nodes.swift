@@ -15,10 +15,11 @@ extension BuildRun {
     /// and the node asks only for files that have no copy in the cluster.
     ///
     /// `lost` hears of each node that died, and how that showed; or that drains, with `HandedOver`.
+    /// With `wantsReport` the node is asked for one at the end.
     ///
     /// - Throws: what the build failed with; `UnreachableError` when no node answers.
     package static func run(
-        _ request: BuildRequest, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?,
+        _ request: BuildRequest, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
         lost: @Sendable (NodeAddress, any Error) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
@@ -36,7 +37,8 @@ extension BuildRun {
                         if request.detachment != nil { run.traits.append("detached") }
                         let handover = Handover(reference: reference, home: connection, given: addresses, tls: tls)
                         do {
-                            let outcome = try await handover.during { [run] in try await run.run(report) }
+                            var outcome = try await handover.during { [run] in try await run.run(report) }
+                            if wantsReport { outcome.report = await connection.report(of: reference) }
                             await request.trace?.end(nil, at: connection)
                             return outcome
                         } catch {
