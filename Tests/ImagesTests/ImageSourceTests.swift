@@ -192,6 +192,11 @@ import Testing
                     #expect(try await source.resolve(digest, platform: .host, in: provider).config == base.config)
                     let chain = try await source.fetch(digest, platform: .host, in: provider)
                     #expect(chain.id == pulled.id)
+                    // A collection may take the blobs and leave the layers.
+                    let blob = try #require(chain.layers.first?.blob)
+                    try other.content.delete(blob.digest)
+                    await source.restoreBlobs(of: chain, from: provider) { _, _, _, _, _ in }
+                    #expect(other.content.contains(blob.digest))
                 }
             }
         }

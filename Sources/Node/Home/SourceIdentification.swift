@@ -149,11 +149,17 @@ struct SourceIdentification: Sendable {
         let key = CacheKeyAlgebra.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
-        if let record = records.local(key) { return Identity(key: key, result: record.result) }
+        if let record = records.local(key) {
+            for case let chain? in record.result.outputs {
+                await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+            }
+            return Identity(key: key, result: record.result)
+        }
         let attributes = try ImageAttributes(attributes: source.attrs)
         let chain = try await kept(for: reader, progress) {
             try await layouts.fetch(digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
         }
+        await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
         try await records.add(
             FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)

@@ -45,6 +45,17 @@ package final class OCILayoutSource: Sendable {
             of: loaded, limit: attributes.layerLimit, from: provider, blobFetcher: blobFetcher, progress: progress)
     }
 
+    /// Fetches again the blobs of a tree that were collected while its layers stayed, as far as the provider has them.
+    ///
+    /// No registry has them, so an export would pack these layers anew, and the image would get another digest.
+    package func restoreBlobs(
+        of chain: LayerChain, from provider: any BlobProvider, progress: @escaping OperationContext.Progress
+    ) async {
+        for blob in chain.layers.compactMap(\.blob) {
+            try? await loader.fetch(blob, from: provider, blobFetcher: nil, progress: progress)
+        }
+    }
+
     /// The size of the root document is not known beforehand: its bound counts.
     private static func root(_ digest: Digest) -> Descriptor {
         Descriptor(mediaType: MediaType.ociIndex, digest: digest, size: Int64(ImageLoader.documentBytesMax))
