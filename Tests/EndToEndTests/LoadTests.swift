@@ -21,7 +21,8 @@ extension EndToEnd {
                             && member.diskFree > 0 && member.loadAgeSeconds >= 0
                     }
                     let table = try await node.command(["status"])
-                    #expect(table.output.contains("MEMORY FREE") && table.output.contains("DISK FREE"))
+                    // Eighty columns have no room for the memory.
+                    #expect(table.output.contains("CPU") && table.output.contains("DISK FREE"))
                 }
             }
         }

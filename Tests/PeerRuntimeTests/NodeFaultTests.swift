@@ -116,6 +116,6 @@ struct NodeFaultTests {
             #expect(Blame(code: blame.code) == blame)
         }
         // Of a later version.
-        #expect(Blame(code: 6) == .node(.other) && Blame(code: 99) == .unclear)
+        #expect(Blame(code: 6) == .node(.privileges) && Blame(code: 7) == .node(.other) && Blame(code: 99) == .unclear)
     }
 }
