@@ -35,6 +35,7 @@ extension NodeCommand {
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
             }
             ServiceNotice.ready.send(logger: logger)
+            StartupCode.release()
             await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
             await service.stop(grace: stopGrace)
             await web?.stop()
