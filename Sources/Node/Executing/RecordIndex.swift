@@ -31,7 +31,7 @@ package final class RecordIndex: Sendable {
     /// Keys whose results were made anew on request (`--no-cache`), though there were some: those stay.
     private let refreshed = Mutex<Set<CacheKey>>([])
     private static let refreshedMax = 65_536
-    /// One datagram each, for every step of a build that has moved.
+    /// One datagram each, for every step of a build that has moved or that comes before the digests.
     private static let askedWithoutHintMax = 32
 
     init(
@@ -134,19 +134,22 @@ package final class RecordIndex: Sendable {
 
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
     ///
-    /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build.
-    package func find(_ key: CacheKey, asksAll: Bool) async -> FoundRecord? {
-        if let record = await find(key) { return record }
-        guard asksAll else { return nil }
-        let peers = dialer.livePeers.prefix(Self.askedWithoutHintMax).map(\.id)
-        for (peer, answer) in await ask(peers, for: key, areHinted: false) {
-            if case .held = answer, let record = await confirm(key, at: peer) { return record }
+    /// Peers whose digest has not come yet are always asked. The arbiter of a key covers that moment as a rule; but it may have died with the home of a build.
+    package func find(_ key: CacheKey, asksAll: Bool = false) async -> FoundRecord? {
+        // First, so that a digest which comes meanwhile counts in one of the two ways.
+        let live = dialer.livePeers.map(\.id)
+        let peers = asksAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
+        if let record = await findByDigests(key) { return record }
+        for (peer, answer) in await ask(Array(peers.prefix(Self.askedWithoutHintMax)), for: key, areHinted: false) {
+            guard case .held = answer, let record = await confirm(key, at: peer) else { continue }
+            meters.note { $0.foundAtPeer += 1 }
+            return record
         }
+        meters.note { $0.missed += 1 }
         return nil
     }
 
-    /// The record here or at a peer.
-    package func find(_ key: CacheKey) async -> FoundRecord? {
+    private func findByDigests(_ key: CacheKey) async -> FoundRecord? {
         if let record = local(key) {
             noteUse(of: key)
             meters.note { $0.foundHere += 1 }
@@ -161,9 +164,7 @@ package final class RecordIndex: Sendable {
             case .found(let record):
                 meters.note { $0.foundAtPeer += 1 }
                 return record
-            case .missed:
-                meters.note { $0.missed += 1 }
-                return nil
+            case .missed: return nil
             }
         }
     }

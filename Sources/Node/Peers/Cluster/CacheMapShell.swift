@@ -104,6 +104,11 @@ package actor CacheMapShell {
     /// The same for many keys, in their order.
     package func holders(of keys: [CacheKey]) -> [[PeerID]] { exchange.digests.holders(of: keys) }
 
+    /// Those of the peers whose digest is not here yet, as just after a start or a join: any of them may hold any key.
+    package func withoutDigest(among peers: [PeerID]) -> [PeerID] {
+        peers.filter { exchange.digests.position(of: $0) == nil }
+    }
+
     // MARK: Own keys
 
     /// Announces keys whose records are durable.
