@@ -134,7 +134,8 @@ package final class RecordIndex: Sendable {
 
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
     ///
-    /// Peers whose digest has not come yet are always asked. The arbiter of a key covers that moment as a rule; but it may have died with the home of a build.
+    /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest
+    /// has not come yet are always asked.
     package func find(_ key: CacheKey, asksAll: Bool = false) async -> FoundRecord? {
         // First, so that a digest which comes meanwhile counts in one of the two ways.
         let live = dialer.livePeers.map(\.id)
