@@ -98,10 +98,8 @@ final class RunningNode: Sendable {
     func untilToldToStop(logger: Logger, notice: ServiceNotice) async {
         let (words, told) = AsyncStream.makeStream(of: Void.self)
         let (firsts, first) = AsyncStream.makeStream(of: Void.self)
+        let signals = Interrupts(counting: { ($0 == 1 ? first : told).yield() })
         // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
-        let signals = Task {
-            await Signals.each(of: [SIGTERM, SIGINT]) { ($0 == 1 ? first : told).yield() }
-        }
         let drain = Task { [node] in
             for await _ in firsts {
                 notice.send(logger: logger)
@@ -118,7 +116,7 @@ final class RunningNode: Sendable {
             told.yield()
         }
         for await _ in words { break }
-        signals.cancel()
+        signals.ignore()
         drain.cancel()
     }
 
