@@ -35,7 +35,8 @@ extension NodeCommand {
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
             }
             ServiceNotice.ready.send(logger: logger)
-            StartupCode.release()
+            let tidying = Task { try await StartupCode.release() }
+            defer { tidying.cancel() }
             await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
             await service.stop(grace: stopGrace)
             await web?.stop()
