@@ -1,5 +1,6 @@
 internal import Dispatch
 internal import Glibc
+internal import Synchronization
 
 /// SIGINT and SIGTERM of a command, one watch at a time.
 ///
@@ -18,14 +19,10 @@ final class Interrupts {
     /// Calls `arrived` for each signal from now on, with the count so far.
     init(counting arrived: @escaping @Sendable (Int) -> Void) {
         source = DispatchSource.makeReadSource(fileDescriptor: Self.ends.reading, queue: .global())
-        // The handlers of one source run one after the other.
-        nonisolated(unsafe) var count = 0
+        let count = Atomic(0)
         source.setEventHandler {
             var byte: UInt8 = 0
-            while read(Self.ends.reading, &byte, 1) == 1 {
-                count += 1
-                arrived(count)
-            }
+            while read(Self.ends.reading, &byte, 1) == 1 { arrived(count.add(1, ordering: .relaxed).newValue) }
         }
         source.resume()
         for number in Self.signals {
