@@ -17,6 +17,8 @@ final class BuildProgress: Sendable {
         var reports: [Digest: BuildReport.Vertex] = [:]
         var exportMoved = MovedBytes()
         var notes = StoryNotes()
+        /// Until it is shown.
+        var link: String?
     }
 
     private static let linkPrefix = "[live] "
@@ -75,8 +77,16 @@ final class BuildProgress: Sendable {
         complete(digest, isCached: false)
     }
 
-    /// Shows the address of the build's page as a vertex: the only kind of line that all clients show in its place.
-    func show(link: String) async { try? await around(Self.linkPrefix + link) { _ in } }
+    /// Takes the address of the build's page for `showLink`.
+    func keep(link: String) { state.withLock { $0.link = link } }
+
+    /// Shows that address once, as a vertex: the only kind of line that all clients show in its place.
+    ///
+    /// Only frontends ask for it. A client that makes its graph itself knows each vertex, and expects no other.
+    func showLink() async {
+        guard let link = state.withLock({ $0.link.take() }) else { return }
+        try? await around(Self.linkPrefix + link) { _ in }
+    }
 
     func begin(_ digest: Digest, at time: Int64 = UnixTime.now()) {
         change(digest) {

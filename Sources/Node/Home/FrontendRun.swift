@@ -18,6 +18,7 @@ struct FrontendRun: Sendable {
     func run(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
+        await build.progress.showLink()
         let image = attributes["source"] ?? ""
         let isBuiltIn = name == Self.builtIn || (name == "gateway.v0" && Self.isDockerfile(image))
         guard isBuiltIn else {

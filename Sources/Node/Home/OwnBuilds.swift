@@ -69,7 +69,7 @@ package final class OwnBuilds: BuildBackend {
         let terms = try BuildTerms(options: request.attributes)
         let build = Build(request, node: home) { [weak self] build in self?.ended(build) }
         if build.isShown, let link = try? await audience.outcome?.get().link(to: request.reference) {
-            await build.progress.show(link: link)
+            build.progress.keep(link: link)
         }
         let isNew = try state.withLock { state in
             if let reason = state.stopReason { throw BuildError(reason) }
