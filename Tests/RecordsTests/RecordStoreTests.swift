@@ -31,6 +31,17 @@ private final class StoredCount: Sendable {
 }
 
 @Suite struct `The record store` {
+    @Test func `a record that was read is read anew once it is replaced`() throws {
+        try withScratch { path in
+            let store = try RecordStore(path: path)
+            for layers in [[1], [2, 3], [1]] {
+                try store.store(record(1, layers: layers), aliases: [key(2)])
+                for asked in [key(1), key(2)] { #expect(try store.record(for: asked) == record(1, layers: layers)) }
+            }
+            #expect(try [1, 2, 3].map { try store.cost(of: key($0)) } == [1.5, 1.5, nil])
+        }
+    }
+
     @Test func `a record is found by its key and its aliases, also after reopening`() throws {
         try withScratch { path in
             do {

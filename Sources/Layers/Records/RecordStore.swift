@@ -43,6 +43,7 @@ package final class RecordStore: Sendable {
 
     let state: Mutex<State>
     let path: String
+    private let decoded = DecodedOutputs()
 
     /// Opens the store at `path`, or makes an empty one.
     package init(path: String) throws(RecordStoreError) {
@@ -250,6 +251,17 @@ package final class RecordStore: Sendable {
         return try decode(row)
     }
 
+    /// The cost in the record of `key` or of an alias, in seconds, without reading its outputs.
+    package func cost(of key: CacheKey) throws(RecordStoreError) -> Double? {
+        let rows = try rows(
+            """
+            SELECT cost FROM records WHERE key = ?1
+            UNION ALL SELECT cost FROM records WHERE key = (SELECT key FROM aliases WHERE alias = ?1) LIMIT 1
+            """, [key.value])
+        guard case .real(let cost)? = rows.first?.first else { return nil }
+        return cost
+    }
+
     /// Whether `key` or an alias of that name has a record.
     package func contains(_ key: CacheKey) throws(RecordStoreError) -> Bool {
         try !rows(
@@ -349,7 +361,7 @@ package final class RecordStore: Sendable {
         do {
             return CacheRecord(
                 key: key, canonicalKey: canonical,
-                outputs: try JSONDecoder().decode([LayerChain?].self, from: Data(outputs.utf8)), created: created,
+                outputs: try decoded.outputs(of: key, from: outputs), created: created,
                 lastUsed: lastUsed, cost: cost, description: description)
         } catch {
             throw .malformedRecord(path: path, key: key.description, text: "\(error)")

@@ -14,7 +14,7 @@ internal import Worker
 extension Node: LiveSource {
     static func live(_ stores: NodeStores, _ peers: PeerParts, _ jobs: Jobs) -> LiveNode {
         let costs = StepCosts {
-            (try? stores.records.record(for: CacheKey($0)))?.cost ?? 0
+            (try? stores.records.cost(of: CacheKey($0))) ?? 0
         } holders: { [digests = peers.digests] keys in
             await digests.holders(of: keys.map { CacheKey($0) })
         }
