@@ -37,8 +37,8 @@ enum OperationText {
         options.alwaysPrintEnumsAsInts = true
         options.alwaysPrintInt64sAsNumbers = true
         options.preserveProtoFieldNames = true
-        let text: Data = try message.jsonUTF8Data(options: options)
-        return try JSONDecoder().decode(JSONNode.self, from: text)
+        let text: [UInt8] = try message.jsonUTF8Bytes(options: options)
+        return try CompactJSON.node(of: text) ?? JSONDecoder().decode(JSONNode.self, from: Data(text))
     }
 
     private static func file(_ node: JSONNode) -> JSONNode {

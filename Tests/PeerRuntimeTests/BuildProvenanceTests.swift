@@ -110,7 +110,7 @@ import Testing
                 try await build.evaluate(reference)
                 let result = BuildResult(references: .single(reference))
                 var writer = ProvenanceWriter(build: build, node: cluster.nodes[0].parts)
-                let whole = try #require(try await writer.recorded(of: result)["\(Platform.host)"])
+                let whole = try #require(try await writer.recorded(of: result)()["\(Platform.host)"])
                 writer.bytesMax = whole.count - 100
                 let short = try Self.predicate(of: try await writer.attested(result)).buildDefinition
                 #expect(short.internalParameters.buildConfig == nil)

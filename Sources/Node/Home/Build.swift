@@ -37,7 +37,8 @@ final class Build: BuildHandle {
     private let onEnd: @Sendable (Build) async -> Void
     private let isOver = Mutex(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
-    private let provenance = Mutex<[String: RecordedStatement]>([:])
+    /// Nil until somebody has begun to write it.
+    private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
     /// Made at the end, for the build's record.
     private let inputs = Mutex<InputRecording?>(nil)
     /// Caches that a client may name, one definition after the other.
@@ -267,27 +268,39 @@ final class Build: BuildHandle {
     // MARK: Provenance
 
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] {
-        provenance.withLock { $0 }
+        try await provenance.withLock { $0 }?.value ?? [:]
     }
 
     /// Keeps the provenance that the client asked for, by platform id, for the build's record.
     func keep(provenance texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult) {
-        provenance.withLock { kept in
-            for (platform, text) in texts {
-                kept[result.isMultiPlatform ? platform : ""] = RecordedStatement(
-                    predicateType: predicateType, predicate: text)
-            }
+        let kept = Promise<[String: RecordedStatement]>()
+        kept.fulfil(Self.statements(texts, predicateType, of: result))
+        provenance.withLock { $0 = kept }
+    }
+
+    private static func statements(
+        _ texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult
+    ) -> [String: RecordedStatement] {
+        texts.reduce(into: [:]) {
+            $0[result.isMultiPlatform ? $1.key : ""] = RecordedStatement(
+                predicateType: predicateType, predicate: $1.value)
         }
     }
 
     /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
     private func recordProvenance(of result: BuildResult, at node: HomeParts) async {
-        guard !request.isInternal, provenance.withLock({ $0.isEmpty }),
-            let texts = try? await withTimeLimit(
+        guard !request.isInternal, provenance.withLock({ $0 == nil }),
+            let write = try? await withTimeLimit(
                 Self.recordPatience, orThrow: CancellationError(),
                 { try await ProvenanceWriter(build: self, node: node).recorded(of: result) })
         else { return }
-        keep(provenance: texts, ProvenanceOptions().version.predicateType, of: result)
+        let written = Promise<[String: RecordedStatement]>()
+        provenance.withLock { $0 = written }
+        // Beside the end of the build and the other parts of its record, for all of which the client waits.
+        BlockingThread.detach {
+            written.fulfil(
+                Self.statements((try? write()) ?? [:], ProvenanceOptions().version.predicateType, of: result))
+        }
     }
 
     // MARK: Frontend

@@ -21,6 +21,11 @@ struct ProvenanceWriter: Sendable {
     let node: HomeParts
     /// Longest provenance of one platform.
     var bytesMax = 32 << 20
+    /// Whether the client hears that a provenance is shorter than it has asked for.
+    var isAskedFor = true
+
+    /// Gives the predicate of each platform's result as JSON, by platform id; it needs nothing of the solver any more.
+    typealias Writing = @Sendable () throws -> [String: [UInt8]]
 
     /// The result with the provenance that the client asked for, if it did.
     ///
@@ -34,7 +39,7 @@ struct ProvenanceWriter: Sendable {
                 "reading the options of the provenance",
                 "\(options.unknown.joined(separator: ", ")): no such option of provenance here; it has no effect")
         }
-        let texts = try await texts(of: result, as: options)
+        let texts = try await writing(of: result, as: options)()
         build.keep(provenance: texts, options.version.predicateType, of: result)
         var result = result
         for (platform, text) in texts {
@@ -56,21 +61,22 @@ struct ProvenanceWriter: Sendable {
         do { return try ProvenanceOptions.of(request.attributes) } catch { throw BuildError("\(error)") }
     }
 
-    /// The provenance that the record of a build keeps, whatever the client asked for; by platform id.
-    func recorded(of result: BuildResult) async throws -> [String: [UInt8]] {
-        var options = ProvenanceOptions()
+    /// The provenance that the record of a build keeps, whatever the client asked for.
+    func recorded(of result: BuildResult) async throws -> Writing {
+        var (writer, options) = (self, ProvenanceOptions())
+        writer.isAskedFor = false
         options.builderID = (try? ProvenanceOptions.of(build.request.attributes))?.builderID ?? ""
-        return try await texts(of: result, as: options)
+        return try await writer.writing(of: result, as: options)
     }
 
-    /// The predicate of each platform's result as JSON, by platform id.
+    /// Gathers the facts of each platform's result.
     ///
     /// An empty file system has none. The results have to be there.
-    func texts(of result: BuildResult, as options: ProvenanceOptions) async throws -> [String: [UInt8]] {
-        if case .none = result.references { return [:] }
+    private func writing(of result: BuildResult, as options: ProvenanceOptions) async throws -> Writing {
+        if case .none = result.references { return { [:] } }
         let platforms = try ResultPlatforms(result.metadata).entries
         let journal = await journal(isWhole: options.detail == .max)
-        var texts: [String: [UInt8]] = [:]
+        var known: [String: (facts: BuildFacts, reference: BuildReference)] = [:]
         for entry in platforms {
             let reference: BuildReference? =
                 switch result.references {
@@ -80,10 +86,9 @@ struct ProvenanceWriter: Sendable {
                 }
             guard let reference, !reference.isScratch else { continue }
             let others = result.isMultiPlatform ? platforms.map(\.platform) : []
-            let facts = facts(of: reference, in: result, for: entry.platform, of: others, journal)
-            texts[entry.id] = try text(facts, of: reference, journal, as: options)
+            known[entry.id] = (facts(of: reference, in: result, for: entry.platform, of: others, journal), reference)
         }
-        return texts
+        return { [known] in try known.mapValues { try text($0.facts, of: $0.reference, journal, as: options) } }
     }
 
     /// With `mode=max`, what would be too long is told as with `mode=min`, and the build's progress says so.
@@ -107,9 +112,8 @@ struct ProvenanceWriter: Sendable {
                 excess = "it would have \(whole.count >> 20) MiB, more than the \(bytesMax >> 20) MiB allowed"
             }
             options.detail = .min
-            build.progress.warn(
-                "writing the provenance",
-                "the provenance has neither steps, source files nor build arguments, as with mode=min: \(excess)")
+            let text = "the provenance has neither steps, source files nor build arguments, as with mode=min: "
+            if isAskedFor { build.progress.warn("writing the provenance", text + excess) }
         }
         let short = try write(options)
         guard short.count <= bytesMax else {
