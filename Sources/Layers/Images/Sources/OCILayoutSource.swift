@@ -80,13 +80,16 @@ package struct SessionBlobs: BlobProvider {
     }
 
     package func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
-        let size = try await self.descriptor(of: descriptor.digest).size
-        guard size <= Int64(bytesMax) else {
+        let collected = PieceCollector(bytesMax: bytesMax)
+        do {
+            try await store.read(descriptor.digest, from: 0) { try await collected.append($0) }
+        } catch {
+            // The size only explains a failure: asked first, it would cost each document a round trip to the client.
+            let size = try await self.descriptor(of: descriptor.digest).size
+            guard size > Int64(bytesMax) else { throw error }
             throw ImageError.malformed(
                 name, descriptor.digest, "\(size) bytes, more than the \(bytesMax) of a document")
         }
-        let collected = PieceCollector(bytesMax: bytesMax)
-        try await store.read(descriptor.digest, from: 0) { try await collected.append($0) }
         return await collected.bytes
     }
 
