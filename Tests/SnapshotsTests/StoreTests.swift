@@ -10,6 +10,20 @@ internal import Transfer
 @testable internal import Snapshots
 
 @Suite struct StoreTests {
+    @Test func `the sweeper leaves nothing of commits, with changes or without`() throws {
+        let root = TestStore.freshDirectory()
+        defer { FileTree.remove(root) }
+        let store = try SnapshotStore(root: root)
+        store.sweeper.begin()
+        for number in 0..<10 {
+            let work = try store.prepare(over: .scratch)
+            if number.isMultiple(of: 2) { mkdir(work.path + "/\(number)", 0o755) }
+            _ = try store.commit(work)
+        }
+        store.sweeper.finish()
+        #expect(output("ls \(root)/work; ls \(root)/layers | wc -l") == "5\n")
+    }
+
     @Test func `what a crash leaves is removed at the next start`() async throws {
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }

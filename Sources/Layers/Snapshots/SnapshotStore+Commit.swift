@@ -13,8 +13,10 @@ extension SnapshotStore {
     /// - Throws: `SnapshotError`; the snapshot is gone then too.
     package func commit(_ work: WorkSnapshot) throws -> LayerDescriptor? {
         precondition(work.close(), "a snapshot was committed twice or after it was discarded")
+        // The bytes of a failed commit go at once: the disk may be full.
+        var isEmptied = false
         defer {
-            FileTree.remove(work.directory)
+            if isEmptied { sweeper.remove(work.directory) } else { FileTree.remove(work.directory) }
             unpin(work.pinned)
         }
         try OverlayMount.unmount(work.path)
@@ -34,9 +36,11 @@ extension SnapshotStore {
             try LayerMaterializer.setMetadata(ofRoot: work.layer.contentPath, to: changed)
             entries.append(changed)
         }
+        isEmptied = entries.isEmpty
         guard !entries.isEmpty else { return nil }
         let manifest = try layerManifest(entries)
         try seal(work.layer, as: manifest)
+        isEmptied = true
         return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
     }
 

@@ -20,7 +20,7 @@ extension SnapshotStore {
         do {
             let rootEntry = try rootEntry(of: chain)
             try makeDirectory(directory)
-            for name in ["layer", "layer/fs", "work", "merged", "links"] { try makeDirectory(directory + "/" + name) }
+            for name in ["layer", "layer/fs", "work", "merged"] { try makeDirectory(directory + "/" + name) }
             try LayerMaterializer.setMetadata(ofRoot: directory + "/layer/fs", to: rootEntry)
             if layers.isEmpty {
                 // overlayfs wants a lower directory: an empty one, since scratch has none.
@@ -73,7 +73,7 @@ extension SnapshotStore {
             }
             do {
                 try makeDirectory(directory)
-                for name in ["empty", "merged", "links"] { try makeDirectory(directory + "/" + name) }
+                for name in ["empty", "merged"] { try makeDirectory(directory + "/" + name) }
                 try LayerMaterializer.setMetadata(ofRoot: directory + "/empty", to: rootEntry)
                 guard !layers.isEmpty else {
                     return ViewSnapshot(path: directory + "/empty", chain: chain, end: end)

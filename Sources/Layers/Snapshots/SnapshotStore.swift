@@ -30,6 +30,8 @@ package final class SnapshotStore: Sendable {
     package let droppedLayers: Int
     /// Layers that have come from peers in part.
     package let partialPulls: PartialPulls
+    /// Does nothing later unless it is told to begin.
+    package let sweeper = Sweeper()
     let disk: DiskCalls
     let writeBack: WriteBack
     private let state = Mutex(State())

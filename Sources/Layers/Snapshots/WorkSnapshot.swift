@@ -8,7 +8,7 @@ package final class WorkSnapshot: Sendable {
     /// The mounted root directory.
     package let path: String
     package let chain: LayerChain
-    /// `work/<n>` with `layer/fs` (upper), `work`, `merged` and `links`.
+    /// `work/<n>` with `layer/fs` (upper), `work` and `merged`; before Linux 6.5 also `links`.
     let directory: String
     /// The root directory's metadata as it was prepared.
     let rootEntry: LayerEntry

@@ -14,7 +14,7 @@ package import Worker
 /// The parts of a node that run steps for every node of the cluster, and bring here what steps read.
 package struct ExecutionParts: Sendable {
     /// File operations at once: they wait for the disk half of their time.
-    private static let fileOperationsMax = max(2, ProcessInfo.processInfo.activeProcessorCount)
+    private static let fileOperationsMax = 2 * ProcessInfo.processInfo.activeProcessorCount
 
     /// What an operator decides about them.
     package struct Settings: Sendable {

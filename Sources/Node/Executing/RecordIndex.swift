@@ -9,6 +9,7 @@ package import Records
 internal import Snapshots
 package import Solver
 internal import Synchronization
+internal import Tasks
 package import Telemetry
 
 /// Finds the record of a cache key: in this node's store, else with a peer whose digest has the key.
@@ -221,11 +222,11 @@ package final class RecordIndex: Sendable {
     package func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     {
         let now = UnixTime.now() / 1_000_000_000
-        try store.store(
-            CacheRecord(
-                key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now,
-                lastUsed: now,
-                cost: cost, description: name), aliases: aliases)
+        let stored = CacheRecord(
+            key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
+            cost: cost, description: name)
+        // It waits for the disk, and tasks have only a thread for each processor.
+        try await BlockingThread.runPooled { [store] in try store.store(stored, aliases: aliases) }
         await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
     }
 

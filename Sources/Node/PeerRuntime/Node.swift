@@ -15,6 +15,7 @@ internal import Peers
 internal import Ports
 internal import Records
 internal import Registry
+internal import Snapshots
 internal import Synchronization
 internal import Wire
 internal import Worker
@@ -166,6 +167,7 @@ package final class Node: Sendable {
         jobs.start { [executing] in await executing.fitness.watch(report) }
         jobs.start { [weak self] in await self?.keepCopies() }
         jobs.start { [live] in await live.run() }
+        stores.snapshots.sweeper.begin()
         await discover()
         let addresses = await peers.seeds.lookUp()
         await withTaskGroup(of: Void.self) { group in
@@ -196,6 +198,7 @@ package final class Node: Sendable {
         writeUses()
         await peers.links.stop()
         steps.shutdown()
+        stores.snapshots.sweeper.finish()
         registry.shutdown()
         home.downloads.shutdown()
     }

@@ -78,6 +78,8 @@ static int mount_by_links(const struct linux_overlay *overlay, const char **stag
     char options[4096];
     char target[512], name[32];
     size_t used = (size_t)snprintf(options, sizeof options, "%slowerdir=", overlay->has_user_marks ? "userxattr," : "");
+    *stage = "mkdir(links)";
+    if (mkdir(overlay->links, 0700) && errno != EEXIST) return errno;
     int links = open(overlay->links, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     *stage = "open(links)";
     if (links < 0) return errno;

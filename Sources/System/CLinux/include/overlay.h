@@ -11,7 +11,7 @@ struct linux_overlay {
     const char *upper;
     const char *work;
     const char *target;
-    /// An empty directory for short link names, for kernels that lack `lowerdir+` (before 6.5).
+    /// Where a directory of short link names is made, for kernels that lack `lowerdir+` (before 6.5).
     const char *links;
     /// Not 0: overlayfs keeps its marks in `user.overlay.*`, as it has to in a user namespace.
     int has_user_marks;
