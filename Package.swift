@@ -17,6 +17,24 @@ let own: [SwiftSetting] = [
 /// Simulations and tests run them millions of times. A failed precondition still says its values.
 let core = own + [.unsafeFlags(["-O", "-assert-config", "Debug"], .when(configuration: .debug))]
 
+/// Settings of the code that a client runs once and ends: it names generic types by calls, not by mangled names.
+///
+/// For each protocol in such a name the runtime reads all conformances of the program (docs/performance.md).
+let client =
+    own + [
+        .unsafeFlags(
+            ["-Xfrontend", "-disable-concrete-type-metadata-mangled-name-accessors"], .when(configuration: .release))
+    ]
+
+/// Swift's runtime as a part of the executable: as libraries it costs each start 12,000 look-ups of symbols.
+///
+/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs.
+let staticRuntime: LinkerSetting = .unsafeFlags(
+    [
+        "-static-stdlib", "-use-ld=lld", "-lCoreFoundation", "-l_FoundationICU", "-l_FoundationCShims",
+        "-l_FoundationCollections", "-lswiftSynchronization",
+    ], .when(configuration: .release))
+
 let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")
 let protobuf: Target.Dependency = .product(name: "SwiftProtobuf", package: "swift-protobuf")
 let grpcCore: Target.Dependency = .product(name: "GRPCCore", package: "grpc-swift-2")
@@ -196,7 +214,7 @@ let package = Package(
             [
                 "ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
                 protobuf,
-            ]),
+            ], settings: client),
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
@@ -206,7 +224,7 @@ let package = Package(
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ],
-            swiftSettings: own),
+            swiftSettings: client, linkerSettings: [staticRuntime]),
         // Mutated messages and archives into every decoder. Quick to build: cores, Wire and Snapshots, no gRPC.
         tool(
             "Fuzz",
@@ -279,7 +297,9 @@ let package = Package(
         tests(
             "CacheExchangeTests",
             ["CacheExchange", "Images", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
-        tests("WorkerTests", ["ClusterModel", "LLB", "OCI", "Ports", "Snapshots", "Transfer", "Worker"]),
+        tests(
+            "WorkerTests",
+            ["ClusterModel", "Files", "LLB", "OCI", "Ports", "Processes", "Snapshots", "Transfer", "Worker"]),
         tests(
             "PeerRuntimeTests",
             [

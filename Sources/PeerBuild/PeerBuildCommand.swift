@@ -37,6 +37,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             if CommandLine.arguments.dropFirst().first == "help", let text = advice.unknownCommand {
                 throw ValidationError(text)
             }
+            if let build = plainBuild { return try await build.run() }
             var command = try parseAsRoot()
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()
@@ -46,6 +47,12 @@ struct PeerBuildCommand: AsyncParsableCommand {
         } catch {
             leave(with: error)
         }
+    }
+
+    /// A `build` without a fault, parsed without a look at the options of all other commands.
+    private static var plainBuild: BuildCommand? {
+        guard CommandLine.arguments.dropFirst().first == "build" else { return nil }
+        return try? BuildCommand.parse(Array(CommandLine.arguments.dropFirst(2)))
     }
 
     private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }

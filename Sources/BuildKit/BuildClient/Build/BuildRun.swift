@@ -92,10 +92,7 @@ package struct BuildRun: Sendable {
     // MARK: The build
 
     private func solve(_ sessionID: String) async throws -> Outcome {
-        var workers = Moby_Buildkit_V1_ListWorkersRequest()
-        workers.filter = []
-        _ = try await connection.control.listWorkers(workers, options: NodeConnection.options)
-        return try await withThrowingTaskGroup(of: Part.self) { group in
+        try await withThrowingTaskGroup(of: Part.self) { group in
             group.addTask { .exported(try await solveCall(sessionID)) }
             group.addTask { .frontend(try await gateway()) }
             var exported: [String: String]?
@@ -168,8 +165,6 @@ package struct BuildRun: Sendable {
         var returned = Moby_Buildkit_V1_Frontend_ReturnRequest()
         let outcome: Result<[String: [UInt8]], any Error>
         do {
-            _ = try await connection.bridge.ping(
-                Moby_Buildkit_V1_Frontend_PingRequest(), metadata: metadata, options: NodeConnection.options)
             let response = try await connection.bridge.solve(
                 frontendRequest(), metadata: metadata, options: NodeConnection.options)
             if let detachment = request.detachment {
