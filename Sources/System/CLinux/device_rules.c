@@ -45,7 +45,7 @@ static size_t add_rule(struct bpf_insn *program, const struct linux_device_rule 
     return length;
 }
 
-int linux_restrict_devices(int group, const struct linux_device_rule *rules, size_t count) {
+int linux_device_program(const struct linux_device_rule *rules, size_t count) {
     struct bpf_insn *program = calloc(frame_instructions + count * rule_instructions_max, sizeof *program);
     if (program == NULL) return -ENOMEM;
     size_t length = 0;
@@ -68,16 +68,16 @@ int linux_restrict_devices(int group, const struct linux_device_rule *rules, siz
     int loaded = (int)syscall(SYS_bpf, BPF_PROG_LOAD, &attributes, sizeof attributes);
     int error = errno;
     free(program);
-    if (loaded < 0) return -error;
+    return loaded < 0 ? -error : loaded;
+}
 
+int linux_restrict_devices(int group, int program) {
+    union bpf_attr attributes;
     memset(&attributes, 0, sizeof attributes);
     attributes.target_fd = (uint32_t)group;
-    attributes.attach_bpf_fd = (uint32_t)loaded;
+    attributes.attach_bpf_fd = (uint32_t)program;
     attributes.attach_type = BPF_CGROUP_DEVICE;
     // Programs of groups above stay in force.
     attributes.attach_flags = BPF_F_ALLOW_MULTI;
-    int result = (int)syscall(SYS_bpf, BPF_PROG_ATTACH, &attributes, sizeof attributes);
-    error = errno;
-    close(loaded);
-    return result < 0 ? -error : 0;
+    return syscall(SYS_bpf, BPF_PROG_ATTACH, &attributes, sizeof attributes) < 0 ? -errno : 0;
 }

@@ -11,10 +11,12 @@
 #include <sched.h>
 #include <signal.h>
 #include <stddef.h>
+#include <sys/mman.h>
 #include <sys/mount.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
+#include <sys/xattr.h>
 #include <unistd.h>
 
 // The thread that writes "0" moves itself, which takes no lock of the whole machine (cgroup_procs_write_start).
@@ -70,6 +72,35 @@ static pid_t spawn_here(const struct linux_spawn_request *request, int *failure)
     return pid;
 }
 
+#if defined(__x86_64__)
+struct birth {
+    const struct linux_spawn_request *request;
+    volatile int error;
+};
+
+__attribute__((noreturn, no_sanitize("address", "thread"))) static void be_born(struct birth *birth) {
+    birth->error = become(birth->request);
+    for (;;) syscall(SYS_exit, 127);
+}
+
+// As spawn_here, but born in another control group. Only clone3 can do that, and glibc 2.36 has no function for it; the child
+// must not return from syscall(2) on a stack that it shares, so the call is made here.
+static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
+    _Alignas(16) char stack[64 << 10];
+    struct birth birth = {.request = request, .error = 0};
+    struct clone_args how = {
+        .flags = CLONE_VM | CLONE_VFORK | CLONE_INTO_CGROUP, .exit_signal = SIGCHLD, .stack = (uintptr_t)stack,
+        .stack_size = sizeof stack, .cgroup = (uint64_t)request->group};
+    long result = SYS_clone3;
+    __asm__ volatile("syscall; test %%rax, %%rax; jnz 1f; mov %[birth], %%rdi; call *%[child]; 1:"
+                     : "+a"(result)
+                     : "D"(&how), "S"(sizeof how), [birth] "d"(&birth), [child] "b"(be_born)
+                     : "rcx", "r11", "cc", "memory");
+    if (result < 0) return errno = (int)-result, -1;
+    *failure = birth.error;
+    return (pid_t)result;
+}
+#else
 // A child born in another control group; vfork can't do that, so it has a copy of our memory and reports by a pipe.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     int report[2];
@@ -90,6 +121,7 @@ static pid_t spawn_in_group(const struct linux_spawn_request *request, int *fail
     errno = error;
     return pid;
 }
+#endif
 
 pid_t linux_spawn(const struct linux_spawn_request *request, int *pidfd) {
     int failure = 0;
@@ -117,11 +149,29 @@ pid_t linux_spawn(const struct linux_spawn_request *request, int *pidfd) {
     return pid;
 }
 
+int linux_sealed_program(const char *name, const void *bytes, size_t count) {
+    // MFD_EXEC of Linux 6.3, whose vm.memfd_noexec may forbid it; an older kernel does not know the flag.
+    enum { executable = 0x10 };
+    int file = memfd_create(name, MFD_CLOEXEC | MFD_ALLOW_SEALING | executable);
+    if (file < 0 && errno == EINVAL) file = memfd_create(name, MFD_CLOEXEC | MFD_ALLOW_SEALING);
+    if (file < 0) return -errno;
+    // The error of a short write.
+    errno = ENOSPC;
+    if (write(file, bytes, count) == (ssize_t)count
+        && fcntl(file, F_ADD_SEALS, F_SEAL_SEAL | F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_WRITE) == 0)
+        return file;
+    int error = errno;
+    close(file);
+    return -error;
+}
+
+int linux_has_attributes(int file) { return flistxattr(file, NULL, 0) > 0; }
+
 int linux_reap(int pidfd) {
     siginfo_t info = {0};
-    while (waitid(P_PIDFD, (id_t)pidfd, &info, WEXITED | WNOHANG) < 0)
+    // It may have to wait: a tracer such as strace sees the end of a process before its parent does.
+    while (waitid(P_PIDFD, (id_t)pidfd, &info, WEXITED) < 0)
         if (errno != EINTR) return -errno;
-    if (info.si_pid == 0) return -EAGAIN;
     return info.si_code == CLD_EXITED ? info.si_status : 128 + info.si_status;
 }
 

@@ -24,6 +24,8 @@ package struct ChildProcess {
         package var taskFiles: [String]?
         /// Directory of the v2 control group in which the process is born; nil leaves it in ours.
         package var group: FileDescriptor?
+        /// A compiled program that runs in place of the file `command[0]`.
+        package var executable: FileDescriptor?
 
         /// Asks for the program `command[0]`, an absolute path, with the other strings as its arguments.
         package init(
@@ -55,7 +57,7 @@ package struct ChildProcess {
             environment.withPointers { variables in
                 withPointers(of: detached) { mounts in
                     withPointers(of: taskFiles) { tasks in
-                        program.withCString { path in
+                        (request.executable?.procPath ?? program).withCString { path in
                             request.directory.withCString { directory in
                                 var raw = linux_spawn_request()
                                 raw.path = path

@@ -16,6 +16,8 @@ struct ContainerRun {
     }
 
     var runtime: ContainerRuntime
+    /// Runs in place of the runtime's file.
+    var sealedRuntime: FileDescriptor?
     var stateDirectory: String
     var bundle: String
     var id: String
@@ -79,12 +81,12 @@ struct ContainerRun {
         _ command: [String], log: String, input: FileDescriptor, output: FileDescriptor, errors: FileDescriptor
     ) throws(SystemError) -> ChildProcess {
         let options = place == nil ? [] : ["--cgroup-manager", "disabled"]
-        return try ChildProcess.start(
-            .init(
-                command: [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options
-                    + command,
-                environment: Self.environment, directory: bundle, standardInput: input, standardOutput: output,
-                standardError: errors, detachedMounts: hiddenMounts, taskFiles: place?.taskFiles, group: place?.group))
+        var request = ChildProcess.Request(
+            command: [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
+            environment: Self.environment, directory: bundle, standardInput: input, standardOutput: output,
+            standardError: errors, detachedMounts: hiddenMounts, taskFiles: place?.taskFiles, group: place?.group)
+        request.executable = sealedRuntime
+        return try ChildProcess.start(request)
     }
 
     private var logPath: String { "\(bundle)/runtime.log" }

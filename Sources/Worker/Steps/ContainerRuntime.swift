@@ -7,8 +7,10 @@ struct ContainerRuntime {
 
     let path: String
 
+    var isCrun: Bool { path.hasSuffix("/crun") }
+
     /// Whether it can leave control groups to its caller, which is crun's own option.
-    var canLeaveGroups: Bool { path.hasSuffix("/crun") }
+    var canLeaveGroups: Bool { isCrun }
 
     /// Uses the configured program, or the first one found.
     init(configured: String?) throws(OperationError) {

@@ -3,7 +3,7 @@ internal import CLinux
 /// What a step may do with device nodes of a kind.
 ///
 /// Sources: OCI runtime spec, "Allowed Device list"; kernel documentation, cgroup-v1/devices and `linux/bpf.h`.
-struct DeviceRule {
+struct DeviceRule: Equatable {
     enum NodeType: String {
         case character = "c"
         case block = "b"

@@ -24,10 +24,12 @@ enum HiddenMounts {
         }
         var paths = ["\(ControlGroups.root)/unified"]
         for line in content.split(separator: UInt8(ascii: "\n")) {
-            let text = String(decoding: line, as: UTF8.self)
-            let fields = text.split(separator: " ")
-            guard fields.count > 4, text.contains(" - overlay ") else { continue }
-            let path = String(fields[4])
+            // "ID PARENT DEVICE ROOT PATH OPTIONS [TAG...] - TYPE SOURCE OPTIONS" (proc(5))
+            let fields = line.split(separator: UInt8(ascii: " "))
+            guard let dash = fields.dropFirst(6).firstIndex(where: { $0.elementsEqual("-".utf8) }),
+                fields[(dash + 1)...].first?.elementsEqual("overlay".utf8) == true
+            else { continue }
+            let path = String(decoding: fields[4], as: UTF8.self)
             if path != "/", !kept.contains(where: { $0 == path || $0.hasPrefix(path + "/") }) { paths.append(path) }
         }
         return paths

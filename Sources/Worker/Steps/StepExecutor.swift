@@ -22,6 +22,7 @@ package final class StepExecutor: Sendable {
     let caches: CacheMounts
     let networks: StepNetworks
     private let steps = Mutex(0)
+    private let sealed = SealedRuntime()
 
     /// Cleans up what a crash left of earlier steps.
     package init(configuration: StepExecutorConfiguration, snapshots: SnapshotStore) throws {
@@ -264,8 +265,8 @@ package final class StepExecutor: Sendable {
         try NetworkFiles.writeResolver(into: bundle, specification.network)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         return ContainerRun(
-            runtime: runtime, stateDirectory: runDirectory.runtimeState, bundle: bundle, id: id, groups: groups,
-            place: place,
+            runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,
+            bundle: bundle, id: id, groups: groups, place: place,
             hiddenMounts: try HiddenMounts.paths(keeping: [specification.rootPath] + specification.mounts.map(\.source))
         )
     }

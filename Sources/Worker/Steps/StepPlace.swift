@@ -1,6 +1,7 @@
 internal import CLinux
 internal import Files
 internal import Glibc
+internal import Synchronization
 
 /// The control groups in which a step's runtime starts, made before it.
 ///
@@ -31,11 +32,26 @@ struct StepPlace {
         let number = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
         guard number >= 0 else { return nil }
         let group = FileDescriptor(number)
-        if let rules {
-            let raw = rules.map(\.raw)
-            guard linux_restrict_devices(number, raw, raw.count) == 0 else { return nil }
-        }
+        if let rules, !restrict(group, rules) { return nil }
         return StepPlace(group: group)
+    }
+
+    /// Lets the processes of a v2 group do with device nodes only what `rules` allow.
+    static func restrict(_ group: FileDescriptor, _ rules: [DeviceRule]) -> Bool {
+        guard let program = program(of: rules) else { return false }
+        return withExtendedLifetime(program) { linux_restrict_devices(group.number, program.number) == 0 }
+    }
+
+    /// The kernel checks and compiles a program that is loaded, and all steps have the same rules.
+    private static let lastProgram = Mutex<(rules: [DeviceRule], program: FileDescriptor)?>(nil)
+
+    private static func program(of rules: [DeviceRule]) -> FileDescriptor? {
+        lastProgram.withLock { last in
+            if let last, last.rules == rules { return last.program }
+            let number = linux_device_program(rules.map(\.raw), rules.count)
+            last = number < 0 ? nil : (rules, FileDescriptor(number))
+            return last?.program
+        }
     }
 
     private static func split(_ groups: ControlGroups, _ rules: [DeviceRule]?) -> StepPlace? {

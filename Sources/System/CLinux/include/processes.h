@@ -26,6 +26,12 @@ struct linux_spawn_request {
 /// -errno of the call that failed, that of execve too.
 pid_t linux_spawn(const struct linux_spawn_request *request, int *pidfd);
 
+/// A file in memory with these bytes that can be executed and never be changed (memfd_create(2)); a descriptor or -errno.
+int linux_sealed_program(const char *name, const void *bytes, size_t count);
+
+/// Whether an open file has extended attributes: 1 or 0.
+int linux_has_attributes(int file);
+
 /// A rule of what processes of a control group may do with device nodes.
 struct linux_device_rule {
     /// BPF_DEVCG_DEV_ and BPF_DEVCG_ACC_ bits of linux/bpf.h.
@@ -34,10 +40,13 @@ struct linux_device_rule {
     int64_t major, minor;
 };
 
-/// Lets processes of a v2 control group only do what a rule allows (a BPF_PROG_TYPE_CGROUP_DEVICE program); 0 or -errno.
-int linux_restrict_devices(int group, const struct linux_device_rule *rules, size_t count);
+/// Loads a BPF_PROG_TYPE_CGROUP_DEVICE program that allows only what a rule allows; a descriptor or -errno.
+int linux_device_program(const struct linux_device_rule *rules, size_t count);
 
-/// Reaps the process behind a pidfd that has become readable: exit code, or 128 + signal; -errno if it still runs.
+/// Binds the processes of a v2 control group to such a program, which many groups may share; 0 or -errno.
+int linux_restrict_devices(int group, int program);
+
+/// Reaps the process behind a pidfd that has become readable: exit code, or 128 + signal, or -errno.
 int linux_reap(int pidfd);
 
 /// Sends a signal to the process behind a pidfd; 0 or -errno.
