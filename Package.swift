@@ -28,11 +28,12 @@ let client =
 
 /// Swift's runtime as a part of the executable: as libraries it costs each start 12,000 look-ups of symbols.
 ///
-/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs.
+/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs. Constants lie in
+/// one segment with the code, so that a node releases both after its start (`StartupCode`).
 let staticRuntime: LinkerSetting = .unsafeFlags(
     [
         "-static-stdlib", "-use-ld=lld", "-lCoreFoundation", "-l_FoundationICU", "-l_FoundationCShims",
-        "-l_FoundationCollections", "-lswiftSynchronization",
+        "-l_FoundationCollections", "-lswiftSynchronization", "-Xlinker", "--no-rosegment",
     ], .when(configuration: .release))
 
 let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")
