@@ -8,7 +8,7 @@ internal import Synchronization
 ///
 /// An entry counts only for the very text that it was made of, so no change of the store has to tell it.
 final class DecodedOutputs: Sendable {
-    /// Of all texts; with more, all are forgotten. The values take about twice as much.
+    /// Of all texts, whose values take about twice as much; with more, all are forgotten.
     static let bytesMax = 256 << 10
 
     private let state = Mutex<(entries: [CacheKey: (text: String, outputs: [LayerChain?])], bytes: Int)>(([:], 0))
