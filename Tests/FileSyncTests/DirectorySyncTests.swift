@@ -149,6 +149,28 @@ internal import Testing
         #expect(target.text("f") == "from-api")
     }
 
+    /// How a second directory of 200 files differs from the first, beside the content of its last file.
+    enum Twin: CaseIterable { case lastFileIsNewest, timesAreWholeSeconds, mostTimesDiffer }
+
+    @Test(arguments: Twin.allCases)
+    func `without a key, a large twin is found out by its one other file`(_ twin: Twin) async throws {
+        let (one, other, target) = (try TestTree(), try TestTree(), try TestTree())
+        for (tree, text) in [(one, "from-web"), (other, "from-api")] {
+            for number in 100..<300 {
+                try tree.file("f\(number)", number == 299 ? text : "the same")
+                var time = timespec(tv_sec: twin == .lastFileIsNewest ? number : 1000 - number, tv_nsec: 7)
+                if twin == .timesAreWholeSeconds { time.tv_nsec = 0 }
+                if twin == .mostTimesDiffer, text == "from-api", number < 210 { time.tv_nsec = 8 }
+                utimensat(AT_FDCWD, "\(tree.path)/f\(number)", [time, time], 0)
+            }
+        }
+        let receiver = DirectoryReceiver(root: target.path, comparison: .doubtedMetadata)
+        _ = try await Exchange.run(DirectorySender(root: one.path), receiver)
+        let again = try await Exchange.run(DirectorySender(root: one.path), receiver).outcome
+        #expect(again.entries == 0 && !again.isOtherTree)
+        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isOtherTree)
+    }
+
     @Test func `merging keeps what was there and takes the owner it is told`() async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         try target.file("mine", "kept")

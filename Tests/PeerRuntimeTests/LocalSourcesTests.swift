@@ -91,7 +91,7 @@ import Testing
         }
     }
 
-    @Test func `of a client without a key only the layer stays`() async throws {
+    @Test func `of a client without a key only a large tree stays`() async throws {
         try await Self.with { sources, snapshots, directory in
             let stranger = Self.client(of: directory, sharedKey: "")
             let first = try await Self.tree(sources, stranger, ["large"])
@@ -100,6 +100,10 @@ import Testing
             #expect(try await Self.tree(sources, stranger, ["large"]) == first)
             _ = try await Self.tree(sources, Self.client(of: directory, sharedKey: "key"), ["large"])
             #expect(await sources.usage().count == 1)
+            try Data(count: Int(LocalSources.keylessBytesMin)).write(to: URL(fileURLWithPath: directory + "/large"))
+            let large = try await Self.tree(sources, stranger, ["large"])
+            #expect(try await Self.tree(sources, stranger, ["large"]) == large)
+            #expect(stranger.syncs.last == Sync(found: ["large"], sent: []))
         }
     }
 

@@ -14,6 +14,8 @@ package struct DirectoryReceiver: Sendable {
         case metadata
         /// So too, but some small files are read all the same; `isOtherTree` says if one of them had changed.
         case checkedMetadata
+        /// So too, for a tree that may come from any directory: more files are read, and all with weak metadata.
+        case doubtedMetadata
         /// Never.
         case none
     }
@@ -38,6 +40,9 @@ package struct DirectoryReceiver: Sendable {
 
         package init() {}
     }
+
+    /// Bytes of content between two reports of progress.
+    private static let progressBytes: Int64 = 256 << 10
 
     private let root: String
     private let comparison: Comparison
@@ -79,13 +84,16 @@ package struct DirectoryReceiver: Sendable {
     private func receive<Packets: AsyncSequence>(
         _ packets: Packets, _ send: (Packet) async throws -> Void, _ progress: (Int64) -> Void
     ) async throws -> Outcome where Packets.Element == Packet {
+        let isChecking = comparison == .checkedMetadata || comparison == .doubtedMetadata
         let tree = ReceivedTree(
             root: try DirectoryHandle.openRoot(root), comparesMetadata: comparison != .none && !isMerging,
-            isChecking: comparison == .checkedMetadata, isMerging: isMerging, ownership: ownership)
+            check: isChecking ? SpotCheck(isKeyless: comparison == .doubtedMetadata) : nil, isMerging: isMerging,
+            ownership: ownership)
         defer { tree.removeUnfinished() }
         var list = try wanted.map { try PartialList(wanting: $0) }
         var iterator = packets.makeAsyncIterator()
         var isFinished = false
+        var reported: Int64 = 0
         while let packet = try await Self.next(&iterator, endsQuietly: isFinished) {
             switch packet.type {
             case .packetStat where packet.hasStat:
@@ -96,12 +104,17 @@ package struct DirectoryReceiver: Sendable {
             case .packetStat: try tree.endList()
             case .packetData:
                 try tree.receive(Array(packet.data), for: packet.id)
-                progress(tree.outcome.bytes)
+                if tree.outcome.bytes >= reported + Self.progressBytes || reported == 0 {
+                    reported = tree.outcome.bytes
+                    progress(reported)
+                }
             case .packetErr: throw FileSyncError.remote(packet.failureText)
             case .packetFin where isFinished: return tree.outcome
             default: throw FileSyncError.violation("a sender sent packet type \(packet.type.rawValue) too early")
             }
+            while let id = try tree.nextProbe() { try await send(.request(id)) }
             if tree.isComplete, !isFinished {
+                if tree.outcome.bytes > reported { progress(tree.outcome.bytes) }
                 try tree.finish()
                 if let list { try tree.write(list) }
                 try await send(.finish)

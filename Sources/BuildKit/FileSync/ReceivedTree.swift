@@ -45,12 +45,16 @@ final class ReceivedTree {
     private var seenInodes: Set<Inode> = []
     /// Nil when metadata is taken at its word.
     private var check: SpotCheck?
+    private var probes: FileProbes?
+    /// The directory of the file that began to arrive last.
+    private var receiving: DirectoryHandle
 
     init(
-        root: DirectoryHandle, comparesMetadata: Bool, isChecking: Bool, isMerging: Bool,
+        root: DirectoryHandle, comparesMetadata: Bool, check: SpotCheck?, isMerging: Bool,
         ownership: DirectoryReceiver.Ownership
     ) {
-        check = isChecking ? SpotCheck() : nil
+        self.check = check
+        receiving = root
         self.root = root
         self.comparesMetadata = comparesMetadata
         self.isMerging = isMerging
@@ -59,7 +63,10 @@ final class ReceivedTree {
     }
 
     /// Whether the list is complete and all that was asked for has arrived.
-    var isComplete: Bool { isListed && awaited.isEmpty && check?.isComplete != false }
+    var isComplete: Bool { isListed && awaited.isEmpty && probes?.isComplete != false }
+
+    /// The number of a file that looks unchanged and is to be asked for now.
+    func nextProbe() throws -> UInt32? { try probes?.next() }
 
     /// The number of the next entry of the list, by which its content is asked for.
     func nextID() throws -> UInt32 {
@@ -142,19 +149,20 @@ final class ReceivedTree {
         guard entry.size >= 0 else { throw FileSyncError.violation("\(entry.path) has \(entry.size) bytes") }
         if isMerging { linkTargets.insert(entry.path) }
         let found = try directory.stat(name)
-        if let found, found.st_nlink > 1, !found.st_mode.isDirectory {
-            let inode = Inode(device: UInt64(found.st_dev), number: UInt64(found.st_ino))
-            // A second name of a file that is listed as two files must become a file of its own.
-            if seenInodes.insert(inode).inserted, isUnchanged(entry, found) {
-                return check?.wants(entry, id, name, in: directory) == true
-            }
-        } else if let found, isUnchanged(entry, found) {
-            return check?.wants(entry, id, name, in: directory) == true
+        // A second name of a file that is listed as two files must become a file of its own.
+        if let found, isFirstName(of: found), isUnchanged(entry, found) {
+            check?.noteUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
+            return false
         }
+        check?.noteChanged()
         if let found, found.st_mode.isDirectory { try directory.removeTree(Array(name.utf8)) }
         awaited[id] = entry
         outcome.entries += 1
         return true
+    }
+
+    private func isFirstName(of file: Glibc.stat) -> Bool {
+        file.st_nlink < 2 || seenInodes.insert(Inode(device: UInt64(file.st_dev), number: UInt64(file.st_ino))).inserted
     }
 
     private func addSpecial(_ entry: Fsutil_Types_Stat, _ name: String, in directory: DirectoryHandle) throws {
@@ -196,8 +204,8 @@ final class ReceivedTree {
 
     /// Takes a piece of a file's content; an empty piece ends the file.
     func receive(_ bytes: [UInt8], for id: UInt32) throws {
-        if try check?.receive(bytes, for: id) == true {
-            outcome.isOtherTree = check?.hasFailed == true
+        if try probes?.receive(bytes, for: id) == true {
+            outcome.isOtherTree = probes?.hasFailed == true
             return
         }
         guard let entry = awaited[id] else { throw FileSyncError.violation("content of file \(id), not asked for") }
@@ -216,7 +224,9 @@ final class ReceivedTree {
         guard arriving.count < Self.filesAtOnceMax else {
             throw FileSyncError.violation("content of more than \(Self.filesAtOnceMax) files at once")
         }
-        let directory = try root.openDirectory(SyncPath.split(entry.path).parent)
+        let path = SyncPath.split(entry.path).parent
+        if receiving.path != path { receiving = try root.openDirectory(path) }
+        let directory = receiving
         let temporaryName = Self.temporaryName()
         let target = Arriving(
             directory: directory, temporaryName: temporaryName, file: try directory.createFile(temporaryName))
@@ -231,6 +241,7 @@ final class ReceivedTree {
         if frames.isEmpty { frames.append(Frame(path: "", unlisted: try unlisted(in: root))) }
         while let frame = frames.last { try leave(frame) }
         isListed = true
+        probes = check.take().map { FileProbes($0.chosen, in: root) }
     }
 
     /// Makes hard links and gives directories their metadata, deepest first.
@@ -303,6 +314,7 @@ final class ReceivedTree {
         guard comparesMetadata, type == found.st_mode & S_IFMT, uid == found.st_uid, gid == found.st_gid,
             entry.modTime == found.st_mtim.nanoseconds
         else { return false }
+        if check?.isKeyless == true, !entry.xattrs.isEmpty { return false }
         // The kernel gives every symbolic link mode 0777; other systems send what they have.
         if type != S_IFLNK, mode & 0o7777 != found.st_mode & 0o7777 { return false }
         if type == S_IFREG, entry.size != Int64(found.st_size) { return false }

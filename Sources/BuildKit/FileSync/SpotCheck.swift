@@ -1,60 +1,53 @@
-internal import ClientProtocol
-
-/// Small files that look unchanged and are asked for all the same.
+/// Chooses the files that look unchanged and are compared with the client's all the same.
 ///
-/// A client's key for a directory is little more than its last name, so that two directories may share one, and files that
-/// a script wrote in one go agree in size and time. A file that differs gives such a directory away.
+/// A client's key for a directory is little more than its last name, and `buildctl` gives none, so the tree that is here may
+/// come from another directory. Files that a script wrote in one go agree in size and time. A file that differs gives such a
+/// directory away.
 struct SpotCheck {
-    /// Files of one sync, and bytes of one and of all: a few milliseconds' worth.
-    private static let filesMax = 64
+    /// A file that agrees with the client's in all metadata.
+    struct Candidate: Hashable {
+        /// Its number in the client's list.
+        let id: UInt32
+        let path: String
+        let size: Int64
+        /// Unix nanoseconds.
+        let modified: Int64
+    }
+
+    /// Files of one sample, and bytes of one and of all: a few milliseconds' worth.
+    static let filesMax = 64
     private static let fileBytesMax: Int64 = 16 << 10
     private static let bytesMax: Int64 = 256 << 10
+    /// Without a key the sample has so many times the bytes.
+    private static let keylessFactor: Int64 = 16
 
-    private struct Probe {
-        let directory: DirectoryHandle
-        let name: String
-        let size: Int
-        var content: [UInt8] = []
-    }
+    /// Whether nothing but the metadata says that the tree here is the client's.
+    let isKeyless: Bool
+    private var candidates: [Candidate] = []
+    private var changed = 0
 
-    private var probes: [UInt32: Probe] = [:]
-    private var files = 0
-    private var bytes: Int64 = 0
-    /// Whether a file was another one than the file here.
-    private(set) var hasFailed = false
+    init(isKeyless: Bool) { self.isKeyless = isKeyless }
 
-    var isComplete: Bool { probes.isEmpty }
+    mutating func noteUnchanged(_ file: Candidate) { if file.size > 0 { candidates.append(file) } }
+    mutating func noteChanged() { changed += 1 }
 
-    /// Whether the content of an entry that looks unchanged is to be asked for.
-    mutating func wants(
-        _ entry: Fsutil_Types_Stat, _ id: UInt32, _ name: String, in directory: DirectoryHandle
-    ) -> Bool {
-        guard files < Self.filesMax, (1...Self.fileBytesMax).contains(entry.size), bytes + entry.size <= Self.bytesMax
-        else { return false }
-        files += 1
-        bytes += entry.size
-        probes[id] = Probe(directory: directory, name: name, size: Int(entry.size))
-        return true
-    }
-
-    /// Takes a piece of a file's content, the empty one at its end; false when the file is none of these.
-    mutating func receive(_ piece: [UInt8], for id: UInt32) throws(FileSyncError) -> Bool {
-        guard var probe = probes[id] else { return false }
-        guard piece.isEmpty else {
-            // A file that grew meanwhile is another one, however large.
-            probe.content += piece.prefix(probe.size + 1 - probe.content.count)
-            probes[id] = probe
-            return true
+    /// The files to compare, once the list is complete.
+    ///
+    /// The sample has the newest small files: two copies of one project differ in the files that were written last. Without
+    /// a key, a time of whole seconds proves nothing, since archives and reproducible checkouts give it to many files; and
+    /// if most files differ, the others agree by chance.
+    var chosen: [Candidate] {
+        if isKeyless, changed >= candidates.count { return candidates }
+        let factor = isKeyless ? Self.keylessFactor : 1
+        let isUnproven = { (file: Candidate) in isKeyless && file.modified % 1_000_000_000 == 0 }
+        var room = Self.bytesMax * factor
+        var sample: [Candidate] = []
+        let small = candidates.filter { $0.size <= Self.fileBytesMax * factor && !isUnproven($0) }
+        for file in small.sorted(by: { $0.modified > $1.modified }) where file.size <= room {
+            guard sample.count < Self.filesMax else { break }
+            room -= file.size
+            sample.append(file)
         }
-        probes[id] = nil
-        let file = try probe.directory.openFile(probe.name)
-        var found: [UInt8] = []
-        while found.count <= probe.size {
-            let bytes = try file.read(upTo: probe.size + 1)
-            guard !bytes.isEmpty else { break }
-            found += bytes
-        }
-        if found != probe.content { hasFailed = true }
-        return true
+        return sample + candidates.filter(isUnproven)
     }
 }

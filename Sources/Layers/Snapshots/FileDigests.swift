@@ -7,8 +7,8 @@ package struct FileDigests: Sendable {
         var device: UInt64
         var inode: UInt64
         var size: Int64
-        var modified: [Int]
-        var changed: [Int]
+        var modified: SIMD2<Int>
+        var changed: SIMD2<Int>
 
         init(_ status: stat) {
             device = UInt64(status.st_dev)
@@ -24,6 +24,8 @@ package struct FileDigests: Sendable {
     package init() {}
 
     package var count: Int { digests.count }
+
+    mutating func add(_ others: FileDigests) { digests.merge(others.digests) { own, _ in own } }
 
     subscript(stamp: Stamp) -> ChunkedContent? {
         get { digests[stamp] }

@@ -8,7 +8,8 @@ extension SnapshotStore {
     /// Makes a layer of a directory whose files are only ever replaced, never written to in place.
     ///
     /// Files are hard-linked where the file system is the same, so that an import costs no copy; sockets are left out, and
-    /// so is the root directory's own metadata.
+    /// so is the root directory's own metadata. The layer names a plain root instead, so that it is never the layer of a copy
+    /// of its files: steps would see those with two links, and programs such as gzip refuse them.
     /// With the `digests` of an earlier import as `previous`, what did not change since is not read. `filter` says whether a
     /// path belongs to the layer; a directory that does not is not entered.
     package func importDirectory(
@@ -20,7 +21,8 @@ extension SnapshotStore {
         scanner.filter = filter
         scanner.known = previous ?? FileDigests()
         try scanner.scan(source)
-        let manifest = try layerManifest(scanner.entries.filter { !$0.path.isEmpty })
+        let entries = scanner.entries.filter { !$0.path.isEmpty }
+        let manifest = try layerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
         let descriptor = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
         guard !contains(manifest.id) else {
             remember(manifest)
@@ -28,13 +30,17 @@ extension SnapshotStore {
         }
         let staging = try makeStaging()
         defer { staging.remove() }
-        var digests = scanner.digests
+        var digests = FileDigests()
+        var isCopied = false
         var linked: Set<[UInt8]> = []
         var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
         try builder.makeDirectories()
+        var last: (path: ArraySlice<UInt8>, directory: FileDescriptor) = ([], source)
         for entry in manifest.entries {
             guard case .file(let size, let content) = entry.kind else { continue }
-            let parent = try source.directory(beneath: split(entry.path).parent)
+            let parentPath = split(entry.path).parent
+            if parentPath != last.path { last = (parentPath, try source.directory(beneath: parentPath)) }
+            let parent = last.directory
             do throws(SnapshotError) {
                 try builder.link(parent, entry.path, as: entry)
                 linked.insert(entry.path)
@@ -48,10 +54,12 @@ extension SnapshotStore {
             } catch {
                 guard error.forbidsLink else { throw error }
                 try copy(entry, size: size, from: parent, to: &builder)
+                isCopied = true
             }
         }
         try builder.finish { linked.contains(manifest.entries[$0].path) }
         try seal(staging.layer, as: manifest)
+        if isCopied { digests.add(scanner.digests) }
         return DirectoryImport(layer: descriptor, digests: digests, filesRead: scanner.filesRead)
     }
 

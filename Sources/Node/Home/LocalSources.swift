@@ -6,13 +6,19 @@ internal import Ports
 internal import Snapshots
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 internal import Worker
 
 /// Trees of clients' directories, kept between builds so that only differences are sent.
 package actor LocalSources {
     /// Directories that are kept; beyond it, the one that was unused longest goes.
     static let keptMax = 64
-    /// Begins the names of trees that nobody can find again.
+    /// Trees that clients without a key may use at once for one name and set of patterns; further ones send everything.
+    static let keylessMax = 2
+    /// A smaller tree of a client without a key is not kept: sending it again is quick, and leaves no doubt.
+    static let keylessEntriesMin = 256
+    static let keylessBytesMin: Int64 = 4 << 20
+    /// Begins the names of trees that no later process uses.
     private static let passingPrefix = "passing-"
 
     private struct Kept {
@@ -46,8 +52,8 @@ package actor LocalSources {
 
     /// Brings the client's directory here and returns it as a layer.
     ///
-    /// The tree is kept and shared only within a client's shared key. A client without one sends everything anew: two
-    /// directories may agree in names, sizes and times and yet differ, and a wrong byte is worse than a slow upload.
+    /// The tree is kept and shared only within a client's shared key. Clients without one, such as `buildctl`, share large
+    /// trees among themselves; their session doubts the metadata, since two directories may agree in it and yet differ.
     ///
     /// Each set of patterns has a tree of its own, with just what they select, so that builds with other patterns can
     /// run at once. One that is new begins with the files of the same directory's tree that was used last: after one
@@ -58,13 +64,13 @@ package actor LocalSources {
         waits: @escaping OperationContext.Progress = { _, _, _, _, _ in },
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
-        guard !session.sharedKey.isEmpty else {
-            return try await passingTree(request, session: session, progress: progress)
-        }
         let source = Self.digest([request.name, hint, session.sharedKey])
         var patterns = [request.includePatterns, request.excludePatterns, request.followPaths]
         if let whole = request.wholePatterns { patterns.append(["listed"] + whole) }
         let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") })
+        guard !session.sharedKey.isEmpty else {
+            return try await keylessTree(request, name: name, session: session, progress: progress)
+        }
         await enter(name)
         let directory = root + "/" + name
         defer {
@@ -83,40 +89,62 @@ package actor LocalSources {
                 await copies?.bring(copyName, into: directory, waits)
             }
         }
-        let changes: DirectoryChanges
-        do {
-            changes = try await session.receiveDirectory(request, into: directory, progress: progress)
-        } catch {
-            kept[name]?.imported = nil
-            throw error
-        }
-        if changes.entries == 0, let imported = kept[name]?.imported, snapshots.contains(imported.layer.id) {
-            copies?.give(imported.layer, of: copyName, while: session)
-            return LayerChain([imported.layer])
-        }
-        let imported = try snapshots.importDirectory(directory, previous: kept[name]?.imported?.digests)
-        kept[name]?.imported = imported
-        copies?.give(imported.layer, of: copyName, while: session)
-        return LayerChain([imported.layer])
+        let layer = try await receive(request, into: name, session: session, progress: progress)
+        copies?.give(layer, of: copyName, while: session)
+        return LayerChain([layer])
     }
 
-    /// The directory of a client without a key: only the layer stays.
-    private func passingTree(
-        _ request: DirectoryRequest, session: any ClientSession, progress: @escaping @Sendable (Int64) -> Void
-    ) async throws -> LayerChain {
-        var request = request
-        request.comparison = .none
-        let name = Self.passingPrefix + UUID().uuidString
+    /// Brings a tree that the caller has entered up to date, and returns its layer.
+    private func receive(
+        _ request: DirectoryRequest, into name: String, session: any ClientSession,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerDescriptor {
         let directory = root + "/" + name
-        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
-        kept[name] = Kept(isBusy: true)
-        defer {
-            // What cannot be removed now goes at the next start.
-            FileTree.remove(directory)
-            kept[name] = nil
+        // A failure leaves a tree that is not the layer's any more.
+        let last = kept[name]?.imported.take()
+        let changes = try await session.receiveDirectory(request, into: directory, progress: progress)
+        if changes.entries == 0, let last, snapshots.contains(last.layer.id) {
+            kept[name]?.imported = last
+            return last.layer
         }
-        _ = try await session.receiveDirectory(request, into: directory, progress: progress)
-        return LayerChain([try snapshots.importDirectory(directory).layer])
+        // Not on this actor: the directories of other builds would wait for the disk.
+        let imported = try await BlockingThread.run { [snapshots] in
+            try snapshots.importDirectory(directory, previous: last?.digests)
+        }
+        kept[name]?.imported = imported
+        return imported.layer
+    }
+
+    /// The directory of a client without a key; of a small one only the layer stays.
+    private func keylessTree(
+        _ request: DirectoryRequest, name shared: String, session: any ClientSession,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerChain {
+        let free = (0..<Self.keylessMax).map { "\(Self.passingPrefix)\(shared)-\($0)" }
+            .first { kept[$0]?.isBusy != true }
+        let name = free ?? Self.passingPrefix + UUID().uuidString
+        let directory = root + "/" + name
+        await enter(name)
+        var stays = false
+        defer {
+            if stays {
+                KeptDirectory(path: directory).noteUse(
+                    "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
+                leave(name)
+            } else {
+                // What cannot be removed now goes at the next start.
+                FileTree.remove(directory)
+                kept[name] = nil
+            }
+        }
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        let layer = try await receive(request, into: name, session: session, progress: progress)
+        if free != nil, let entries = try? snapshots.manifest(of: layer.id).entries {
+            let isLarge = entries.count >= Self.keylessEntriesMin || layer.bytes >= Self.keylessBytesMin
+            // A sync never takes extended attributes away.
+            stays = isLarge && entries.allSatisfy(\.attributes.isEmpty)
+        }
+        return LayerChain([layer])
     }
 
     private static func digest(_ parts: [String]) -> String {

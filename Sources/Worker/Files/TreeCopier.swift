@@ -1,13 +1,16 @@
-internal import CLinux
+internal import Dispatch
 internal import Files
 internal import Glibc
 internal import PathPatterns
+internal import Synchronization
 
 /// Copies files and trees with everything that belongs to them: owner, mode, times, extended attributes, hard links,
 /// devices, holes.
 ///
 /// Blocks its thread.
 struct TreeCopier {
+    private typealias Place = FileCopy.Place
+
     struct Options {
         /// Owner of what is copied; nil keeps each entry's own.
         var owner: (uid: UInt32, gid: UInt32)?
@@ -26,10 +29,17 @@ struct TreeCopier {
     }
 
     private static let depthMax = 4096
-    private static let pieceBytes = 1 << 20
+    /// Files of one directory that are copied side by side, at least and at most.
+    private static let parallelFilesMin = 4
+    private static let parallelFilesMax = 256
 
     private let options: Options
-    private var links: [Inode: [CChar]] = [:]
+    /// Where the first name of each file with several went.
+    private var links: [Inode: (directory: [CChar], name: [CChar])] = [:]
+    /// The target directory of the last such file, and its path.
+    private var lastDirectory: (directory: FileDescriptor, path: [CChar])?
+    /// Regular files of the present directory that have room in the target and are not copied yet.
+    private var waiting: [(source: Place, target: Place, status: stat)] = []
 
     init(_ options: Options) { self.options = options }
 
@@ -59,19 +69,8 @@ struct TreeCopier {
             Place(directory: sourceParent, name: sourceName, shown: source.text),
             Place(directory: targetParent, name: targetName, shown: target.text), relative: "",
             overwritesMetadata: overwritesMetadata, depth: 0)
-    }
-
-    /// An entry of an open directory.
-    private struct Place {
-        let directory: FileDescriptor
-        let name: [CChar]
-        /// For messages only.
-        let shown: String
-
-        var status: stat? {
-            var status = stat()
-            return fstatat(directory.number, name, &status, AT_SYMLINK_NOFOLLOW) == 0 ? status : nil
-        }
+        try copyWaitingFiles()
+        lastDirectory = nil
     }
 
     private mutating func copyEntry(
@@ -81,6 +80,7 @@ struct TreeCopier {
         // Deletion marks of a layer are no content.
         if status.st_mode & S_IFMT == S_IFCHR, status.st_rdev == 0 { return }
         guard status.st_mode & S_IFMT != S_IFDIR else {
+            try copyWaitingFiles()
             try copyDirectory(source, target, status, relative, overwritesMetadata, depth)
             return
         }
@@ -88,7 +88,7 @@ struct TreeCopier {
         try clear(target, isDirectory: false)
         if try linked(status, target) { return }
         switch status.st_mode & S_IFMT {
-        case S_IFREG: try copyFile(source, target)
+        case S_IFREG: waiting.append((source, target, status))
         case S_IFLNK: try copyLink(source, target)
         case S_IFSOCK: return
         default:
@@ -96,11 +96,19 @@ struct TreeCopier {
                 throw SystemError("mknod", target.shown, code: errno)
             }
         }
-        try copyMetadata(source, target, status)
+        if status.st_mode & S_IFMT != S_IFREG { try copyMetadata(source, target, status) }
         if status.st_nlink > 1 {
-            links[Inode(device: status.st_dev, number: status.st_ino)] = try target.directory.currentPath(
-                of: target.name)
+            links[Inode(device: status.st_dev, number: status.st_ino)] = (try path(of: target.directory), target.name)
         }
+        if waiting.count >= Self.parallelFilesMax { try copyWaitingFiles() }
+    }
+
+    /// Where a directory is, with a slash at the end; all files of a context have several names, so it is remembered.
+    private mutating func path(of directory: FileDescriptor) throws(SystemError) -> [CChar] {
+        if let lastDirectory, lastDirectory.directory === directory { return lastDirectory.path }
+        let path = try directory.currentPath(of: [])
+        lastDirectory = (directory, path)
+        return path
     }
 
     private mutating func copyDirectory(
@@ -128,6 +136,7 @@ struct TreeCopier {
                 Place(directory: result, name: raw, shown: "\(target.shown)/\(text)"),
                 relative: relative.isEmpty ? text : "\(relative)/\(text)", overwritesMetadata: true, depth: depth + 1)
         }
+        try copyWaitingFiles()
         if isNew, !relative.isEmpty, !isWanted(relative),
             unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0
         {
@@ -163,11 +172,12 @@ struct TreeCopier {
     }
 
     /// Links to the copy of another name of the same file, if that was copied.
-    private func linked(_ status: stat, _ target: Place) throws(SystemError) -> Bool {
-        guard status.st_nlink > 1, let path = links[Inode(device: status.st_dev, number: status.st_ino)] else {
+    private mutating func linked(_ status: stat, _ target: Place) throws -> Bool {
+        guard status.st_nlink > 1, let first = links[Inode(device: status.st_dev, number: status.st_ino)] else {
             return false
         }
-        guard linkat(AT_FDCWD, path, target.directory.number, target.name, 0) == 0 else {
+        try copyWaitingFiles()
+        guard linkat(AT_FDCWD, first.directory + first.name, target.directory.number, target.name, 0) == 0 else {
             throw SystemError("link", target.shown, code: errno)
         }
         return true
@@ -183,53 +193,26 @@ struct TreeCopier {
         }
     }
 
-    private func copyFile(_ source: Place, _ target: Place) throws(SystemError) {
-        let from = openat(source.directory.number, source.name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC)
-        guard from >= 0 else { throw SystemError("open", source.shown, code: errno) }
-        let reader = FileDescriptor(from)
-        let to = openat(target.directory.number, target.name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0o600)
-        guard to >= 0 else { throw SystemError("create", target.shown, code: errno) }
-        let writer = FileDescriptor(to)
-        var status = stat()
-        fstat(from, &status)
-        if status.st_size == 0 || linux_clone_file(from, to) == 0 { return }
-        guard ftruncate(to, status.st_size) == 0 else { throw SystemError("write", target.shown, code: errno) }
-        var offset: off_t = 0
-        while offset < status.st_size {
-            let data = linux_seek_data(from, offset)
-            if data < 0 {
-                if errno == ENXIO { break }
-                throw SystemError("read", source.shown, code: errno)
+    /// Copies the files that wait, on several threads if they are enough.
+    private mutating func copyWaitingFiles() throws {
+        let files = waiting
+        waiting = []
+        let failures = Mutex<[Int: SystemError]>([:])
+        let copy: @Sendable (Int) -> Void = { [self] index in
+            let (source, target, status) = files[index]
+            do throws(SystemError) {
+                try FileCopy.make(of: source, status, at: target)
+                try copyMetadata(source, target, status)
+            } catch {
+                failures.withLock { $0[index] = error }
             }
-            let hole = linux_seek_hole(from, data)
-            let end = hole < 0 ? status.st_size : hole
-            try copyRange(reader, writer, data..<end, source.shown, target.shown)
-            offset = end
         }
-    }
-
-    private func copyRange(
-        _ reader: FileDescriptor, _ writer: FileDescriptor, _ range: Range<off_t>, _ source: String, _ target: String
-    ) throws(SystemError) {
-        var from = range.lowerBound
-        var to = range.lowerBound
-        while from < range.upperBound {
-            let count = linux_copy_file_range(
-                reader.number, &from, writer.number, &to, min(Int(range.upperBound - from), 1 << 30))
-            if count > 0 { continue }
-            if count == 0 { return }
-            guard errno == EXDEV || errno == EINVAL || errno == EOPNOTSUPP || errno == ENOSYS else {
-                throw SystemError("copy", "\(source) to \(target)", code: errno)
-            }
-            var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
-            let got = pread(reader.number, &piece, min(piece.count, Int(range.upperBound - from)), from)
-            guard got > 0 else { return }
-            guard pwrite(writer.number, piece, got, to) == got else {
-                throw SystemError("write", target, code: errno == 0 ? ENOSPC : errno)
-            }
-            from += off_t(got)
-            to += off_t(got)
+        if files.count < Self.parallelFilesMin {
+            files.indices.forEach(copy)
+        } else {
+            DispatchQueue.concurrentPerform(iterations: files.count, execute: copy)
         }
+        if let first = failures.withLock({ $0.min { $0.key < $1.key } }) { throw first.value }
     }
 
     private func copyMetadata(_ source: Place, _ target: Place, _ status: stat) throws(SystemError) {

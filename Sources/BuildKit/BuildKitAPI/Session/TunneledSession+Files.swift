@@ -14,8 +14,9 @@ extension TunneledSession {
         _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> DirectoryChanges {
         guard serves(Self.diffCopy) else { throw SessionError.notServed(method: Self.diffCopy) }
+        let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .doubtedMetadata : .checkedMetadata
         let receiver = DirectoryReceiver(
-            root: directory, comparison: request.comparison == .none ? .none : .checkedMetadata,
+            root: directory, comparison: request.comparison == .none ? .none : comparison,
             wanted: request.wholePatterns)
         do {
             // The client says FIN last; what becomes of the stream after that does not matter.
