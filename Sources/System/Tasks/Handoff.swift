@@ -8,7 +8,27 @@ package final class Handoff<Element: Sendable>: Sendable {
         var receiver: CheckedContinuation<Void, Never>?
         var sender: CheckedContinuation<Void, Never>?
         var watcher: CheckedContinuation<Void, Never>?
+
+        /// Not by key path: the runtime builds that of a generic type anew at each use.
+        subscript(role: Role) -> CheckedContinuation<Void, Never>? {
+            get {
+                switch role {
+                case .receiver: receiver
+                case .sender: sender
+                case .watcher: watcher
+                }
+            }
+            set {
+                switch role {
+                case .receiver: receiver = newValue
+                case .sender: sender = newValue
+                case .watcher: watcher = newValue
+                }
+            }
+        }
     }
+
+    private enum Role { case receiver, sender, watcher }
 
     private let capacity: Int
     private let state = Mutex(State())
@@ -34,7 +54,7 @@ package final class Handoff<Element: Sendable>: Sendable {
             }
             receiver?.resume()
             if let isSent { return isSent }
-            await wait(in: \.sender) { $0.end == nil && $0.buffer.count >= self.capacity }
+            await wait(as: .sender) { $0.end == nil && $0.buffer.count >= self.capacity }
         }
     }
 
@@ -68,7 +88,7 @@ package final class Handoff<Element: Sendable>: Sendable {
     package func waitForEnd() async throws {
         while state.withLock({ $0.end == nil }) {
             try Task.checkCancellation()
-            await wait(in: \.watcher) { $0.end == nil }
+            await wait(as: .watcher) { $0.end == nil }
         }
     }
 
@@ -86,27 +106,26 @@ package final class Handoff<Element: Sendable>: Sendable {
                 try end.get()
                 return nil
             }
-            await wait(in: \.receiver) { $0.end == nil && $0.buffer.isEmpty }
+            await wait(as: .receiver) { $0.end == nil && $0.buffer.isEmpty }
         }
     }
 
     /// Suspends while `mustWait` holds, until the other side or a cancellation wakes it.
     private func wait(
-        in slot: any WritableKeyPath<State, CheckedContinuation<Void, Never>?> & Sendable,
-        while mustWait: @Sendable (State) -> Bool
+        as role: Role, while mustWait: @Sendable (State) -> Bool
     ) async {
         await withTaskCancellationHandler {
             await withCheckedContinuation { continuation in
                 let waits = state.withLock { state in
                     guard mustWait(state), !Task.isCancelled else { return false }
-                    precondition(state[keyPath: slot] == nil, "a handoff has one sender and one receiver")
-                    state[keyPath: slot] = continuation
+                    precondition(state[role] == nil, "a handoff has one sender and one receiver")
+                    state[role] = continuation
                     return true
                 }
                 if !waits { continuation.resume() }
             }
         } onCancel: {
-            state.withLock { $0[keyPath: slot].take() }?.resume()
+            state.withLock { $0[role].take() }?.resume()
         }
     }
 }
@@ -120,4 +139,22 @@ extension Handoff: AsyncSequence {
 
     /// Iterates over what `next` gives: an element goes to one iterator only.
     package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(handoff: self) }
+}
+
+extension Handoff {
+    /// The elements of a handoff for its only reader, who takes all that wait at once: the sender is woken once for all of them.
+    package struct Batched: AsyncSequence, AsyncIteratorProtocol {
+        fileprivate let handoff: Handoff
+        fileprivate var taken: ArraySlice<Element> = []
+
+        package func makeAsyncIterator() -> Batched { self }
+
+        package mutating func next() async throws -> Element? {
+            if taken.isEmpty { taken = try await handoff.takeAll()?[...] ?? [] }
+            return taken.popFirst()
+        }
+    }
+
+    /// Up to twice the capacity waits then; a reader that stops early loses the rest of its batch.
+    package var batched: Batched { Batched(handoff: self) }
 }

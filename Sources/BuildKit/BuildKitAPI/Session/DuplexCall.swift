@@ -11,7 +11,7 @@ internal import Tasks
 /// write the request that the server waits for. The body therefore runs beside the response.
 struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>: Sendable {
     /// Messages that may wait for the body; more wait in HTTP/2's windows.
-    private static var answersWaitingMax: Int { 4 }
+    private static var answersWaitingMax: Int { 16 }
 
     private let writer: RPCWriter<Request>
     /// What the other side sends; only one task may read it.

@@ -25,7 +25,7 @@ extension TunneledSession {
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, on: self,
                     metadata: SyncMetadata.of(request), needsStatus: false
                 ) { call in
-                    let packets = call.answers.map { packet in
+                    let packets = call.answers.batched.map { packet in
                         heard()
                         return packet
                     }
