@@ -13,6 +13,9 @@ const roundMin = 250, roundMax = 1000, lanesPeriod = 40;
 const element = id => document.getElementById(id);
 const part = (id, describe) => () => show(element(id), describe());
 let route = [], parts = [], todo = [], isChanged = true, roundAt = 0, drawnAt = 0, timer, frame, stream;
+// Lets the stream go on with the text that it holds; it gets every second frame at most.
+let resume, hasResumed = false;
+model.turn = () => new Promise(resolve => { resume = resolve; });
 
 function linkWords() {
   if (model.link === 'lost') return h('span.badge.failed', `✕ ${model.trouble || 'the node does not answer'}; trying again`);
@@ -61,10 +64,17 @@ function navigate() {
 }
 
 function tick() {
+  hasResumed = Boolean(resume) && !hasResumed;
+  if (hasResumed) {
+    frame = requestAnimationFrame(tick);
+    resume();
+    resume = undefined;
+    return;
+  }
   const time = performance.now(), moves = !element('cluster').hidden && model.link === 'live' && lanes.isMoving();
   if (!todo.length && time - roundAt >= (isChanged ? roundMin : roundMax)) [todo, isChanged, roundAt] = [[...parts], false, time];
   // Before the work: a part that fails does not end the page.
-  if (todo.length) frame = requestAnimationFrame(tick);
+  if (todo.length || resume) frame = requestAnimationFrame(tick);
   else timer = setTimeout(() => { frame = requestAnimationFrame(tick); }, moves ? lanesPeriod / 2 : roundMin / 2);
   if (moves && time - drawnAt >= Math.max(lanes.pixelTime(), (todo.length ? 2 : 1) * lanesPeriod)) {
     drawnAt = time;

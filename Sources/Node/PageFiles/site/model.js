@@ -8,6 +8,7 @@ export const model = {
   sources: new Map(), // by node id; '-' has the members
   members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [],
   offset: 0, link: 'connecting', trouble: '', since: 0, ends: 0, onChange() {},
+  turn: async () => {}, // ends in a frame that has no other work
 };
 // The node's time; it stands still while the node says nothing, and so does the picture.
 export const now = () => model.link === 'lost' ? model.lostAt : Date.now() + model.offset;
@@ -77,7 +78,7 @@ export async function read(path, signal, silence, takeText) {
     for (let piece; !(piece = await reader.read()).done;) {
       clearTimeout(timer);
       timer = setTimeout(() => late.abort(), silence);
-      takeText(piece.value);
+      await takeText(piece.value);
     }
   } finally { clearTimeout(timer); late.abort(); }
 }
@@ -85,7 +86,7 @@ export async function read(path, signal, silence, takeText) {
 // Follows the stream until the signal comes, and begins anew whenever it breaks.
 export async function follow(signal) {
   while (!signal.aborted) {
-    let rest = '', source = newSource(), isFirst = true;
+    let rest = '', source = newSource(), isFirst = true, arrived = 0;
     const sources = new Map();
     const takeLine = line => {
       if (line[0] === '!') throw new RangeError(line.slice(2));
@@ -93,7 +94,7 @@ export async function follow(signal) {
       const [, name, word] = line.split(' ');
       if (word === 'now') {
         // The least delay tells the difference of the clocks best.
-        const offset = name - Date.now();
+        const offset = name - arrived;
         if (isFirst || offset > model.offset || offset < model.offset - silenceLimit) model.offset = offset;
         Object.assign(model, {sources, link: 'live', trouble: ''});
         if (isFirst) model.since = now();
@@ -111,7 +112,10 @@ export async function follow(signal) {
       source = sources.get(name);
     };
     try {
-      await read('live/events', signal, silenceLimit, text => {
+      await read('live/events', signal, silenceLimit, async text => {
+        arrived = Date.now();
+        await model.turn();
+        if (signal.aborted) return;
         const lines = (rest + text).split('\n');
         rest = lines.pop();
         lines.forEach(takeLine);
