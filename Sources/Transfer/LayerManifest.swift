@@ -52,12 +52,14 @@ package struct LayerManifest: Sendable {
 
     /// The entry at `path`, by binary search.
     package func entry(at path: some RandomAccessCollection<UInt8>) -> LayerEntry? {
+        // Calls from other targets are not specialised: a copy costs less than comparisons with an unknown type.
+        let path = Array(path)
         let index = lowerBound(of: path)
-        return index < entries.count && entries[index].path.elementsEqual(path) ? entries[index] : nil
+        return index < entries.count && entries[index].path == path ? entries[index] : nil
     }
 
     /// Index of the first entry whose path is not before `path`.
-    package func lowerBound(of path: some RandomAccessCollection<UInt8>) -> Int {
+    package func lowerBound(of path: [UInt8]) -> Int {
         var low = 0
         var high = entries.count
         while low < high {

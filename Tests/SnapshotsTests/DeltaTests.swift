@@ -112,6 +112,19 @@ internal import Transfer
         if fault.isEmpty { #expect(tally.values.wire < 1_500_000, "\(tally.values)") }
     }
 
+    /// The end of the new file lies megabytes behind the end of the old one.
+    @Test func `a program that has grown all over costs a fraction of it`() async throws {
+        let (holder, puller) = (try TestStore(), try TestStore())
+        let old = try holder.layer("seq 9999 > LICENSE; head -c 4500000 /dev/urandom | base64 -w 500 > program")
+        _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
+        let from = holder.snapshots.contentPath(of: old.layers[0].id)
+        let new = try holder.layer("cp \(from)/LICENSE .; sed \"s/^/$(printf %0500d 0)/\" \(from)/program > program")
+        let (layer, tally) = (new.layers[0].id, PullTally())
+        try await puller.puller.pull(layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+        expectSame(try puller.dump(new), try holder.dump(new))
+        #expect(tally.values.wire < 600_000, "\(tally.values)")
+    }
+
     @Test(arguments: ["outline", "pieces", "nothing"])
     func `a holder that lies about pieces, or does not know them, gives the layer by whole chunks`(
         what: String

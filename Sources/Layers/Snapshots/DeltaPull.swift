@@ -102,10 +102,11 @@ struct DeltaPull: ChangePull {
 
     private func store(_ batch: ChangedChunks, _ merge: ChunkMerge, _ new: ReceivedPack?) throws -> [Int] {
         let bytes = ReceivedPack.inOnePiece(try new?.plainParts() ?? [])
+        var chunks = try PulledLayer.WholeChunks(of: target)
         var stored: [Int] = []
         for (ordinal, chunk) in zip(batch.ownOrdinals(part), merge.chunks(with: bytes)) {
             let isRight = try chunk.withUnsafeBytes { bytes in
-                Result { () throws(SnapshotError) in try target.store(ordinal, bytes) }
+                Result { () throws(SnapshotError) in try chunks.store(ordinal, bytes) }
             }.get()
             if isRight { stored.append(ordinal) }
         }

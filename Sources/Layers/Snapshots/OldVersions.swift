@@ -9,6 +9,8 @@ struct OldVersions: Sendable {
     private static let layersMax = 2
     /// How far a chunk may have moved within its file.
     private static let shiftMax: Int64 = 1 << 20
+    /// An old file is taken for at most so much longer than the new one, so that the base of a whole pack is not too large.
+    private static let scaleMax = 2.0
 
     /// Layers that are read here; the caller has pinned them.
     let layers: [Digest]
@@ -33,9 +35,9 @@ struct OldVersions: Sendable {
 
     /// Old chunks that were where the `chunks` of one file, in its order, are now, near them at least; nil without any.
     func base(of chunks: [ChunkTable.Chunk], in file: LayerEntry) -> PatchBase? {
-        guard let first = chunks.first, let last = chunks.last else { return nil }
-        let low = first.place.offset - Self.shiftMax
-        let high = last.place.offset + Int64(last.length) + Self.shiftMax
+        guard let first = chunks.first, let last = chunks.last, case .file(let newSize, _) = file.kind else {
+            return nil
+        }
         for layer in layers {
             guard let manifest = manifests[layer] else { continue }
             let there = manifest.lowerBound(of: file.path)
@@ -43,10 +45,19 @@ struct OldVersions: Sendable {
             guard let entry = isThere ? there : renamed[layer]?.predecessor(of: file),
                 case .file(let size, let content) = manifest.entries[entry].kind
             else { continue }
-            var base = PatchBase(layer: layer)
+            var changed: [PatchBase.Stretch] = []
             content.forEachChunk(size: size) { _, offset, length, digest in
-                guard offset < high, offset + Int64(length) > low, !unchanged.contains(digest) else { return }
-                base.append(PatchBase.Stretch(place: ChunkTable.Place(entry: entry, offset: offset), length: length))
+                guard !unchanged.contains(digest) else { return }
+                changed.append(PatchBase.Stretch(place: ChunkTable.Place(entry: entry, offset: offset), length: length))
+            }
+            // A program that was built anew has grown or shrunk all over; a file that was edited keeps its places.
+            let isRebuilt = changed.reduce(0) { $0 + Int64($1.length) } > size / 2
+            let scale = isRebuilt ? min(Double(size) / Double(newSize), Self.scaleMax) : 1
+            let low = Int64(Double(first.place.offset) * scale) - Self.shiftMax
+            let high = Int64(Double(last.place.offset + Int64(last.length)) * scale) + Self.shiftMax
+            var base = PatchBase(layer: layer)
+            for chunk in changed where chunk.place.offset < high && chunk.place.offset + Int64(chunk.length) > low {
+                base.append(chunk)
             }
             if base.bytes > 0 { return base }
         }

@@ -79,18 +79,23 @@ final class OutgoingPacker: Sendable {
     func patch(_ request: Int, _ ranges: [Range<Int>], _ base: PatchBase) throws -> Outgoing {
         let served = try chunks()
         let chunks = try served.wanted(ranges)
-        guard let prefix = store.bytes(of: base) else {
+        let bytes = chunks.reduce(0) { $0 + $1.length }
+        var reader = try ChunkReader(served.manifest, at: store.contentPath(of: id))
+        do {
+            return try coder.encode(bytes, level: Self.patchLevel, prefixBytes: base.bytes) { buffer in
+                guard store.read(base, into: .init(rebasing: buffer[..<base.bytes])) else { throw MissingBase() }
+                try reader.read(chunks, into: .init(rebasing: buffer[base.bytes...]))
+            } use: { plain, frame in
+                let encoded = frame ?? plain
+                return Self.outgoing(
+                    request, frame == nil ? .plain : .zstd, encoded, of: plain.count, content: encoded.count)
+            }
+        } catch is MissingBase {
             return Outgoing(messages: [TransferMessage.noBase(request: request).encoded()], bytes: 0, contentBytes: 0)
         }
-        var reader = try ChunkReader(served.manifest, at: store.contentPath(of: id))
-        return try coder.encode(chunks.reduce(0) { $0 + $1.length }, level: Self.patchLevel, prefix: prefix) { buffer in
-            try reader.read(chunks, into: buffer)
-        } use: { plain, frame in
-            let encoded = frame ?? plain
-            return Self.outgoing(
-                request, frame == nil ? .plain : .zstd, encoded, of: plain.count, content: encoded.count)
-        }
     }
+
+    private struct MissingBase: Error {}
 
     /// What chunks are made of.
     func outline(_ request: Int, _ ranges: [Range<Int>]) throws -> Outgoing {

@@ -13,6 +13,7 @@ struct PatchPull: ChangePull {
     private let target: PulledLayer
     private let part: LayerPart?
     private let batches: [ChangedChunks]
+    private let coder = ZstdCoder()
 
     /// Nil when there is not enough to gain.
     init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
@@ -71,39 +72,45 @@ struct PatchPull: ChangePull {
 
     /// Wrong chunks are nobody's lie: the old files of either side may be damaged.
     private func store(_ batch: ChangedChunks, _ pack: ReceivedPack, in store: SnapshotStore) throws -> [Int] {
-        let plain =
-            pack.coding == .plain
-            ? Array(pack.bytes)
-            : store.bytes(of: batch.base).flatMap { ZstdCoder.decompress(pack.bytes, count: batch.bytes, prefix: $0) }
-        guard let plain else { return [] }
-        return try plain.withUnsafeBytes { bytes in
-            var stored: [Int] = []
-            var start = 0
-            for ordinal in batch.ownOrdinals(part) {
-                let end = start + target.table.chunks[ordinal].length
-                if try target.store(ordinal, UnsafeRawBufferPointer(rebasing: bytes[start..<end])) {
-                    stored.append(ordinal)
-                }
-                start = end
-            }
-            return stored
+        guard pack.coding == .zstd else { return try pack.bytes.withUnsafeBytes { try self.store(batch, $0) } }
+        let stored = try coder.decode(pack.bytes, count: batch.bytes, prefixBytes: batch.base.bytes) { prefix in
+            store.read(batch.base, into: prefix)
+        } use: { bytes in
+            try self.store(batch, bytes)
         }
+        return stored ?? []
+    }
+
+    private func store(_ batch: ChangedChunks, _ bytes: UnsafeRawBufferPointer) throws -> [Int] {
+        var chunks = try PulledLayer.WholeChunks(of: target)
+        var stored: [Int] = []
+        var start = 0
+        for ordinal in batch.ownOrdinals(part) {
+            let end = start + target.table.chunks[ordinal].length
+            if try chunks.store(ordinal, UnsafeRawBufferPointer(rebasing: bytes[start..<end])) {
+                stored.append(ordinal)
+            }
+            start = end
+        }
+        return stored
     }
 }
 
 extension SnapshotStore {
-    /// The bytes of a base, which nobody has checked; nil when its layer is not here or does not have them.
-    func bytes(of base: PatchBase) -> [UInt8]? {
-        guard (try? pin([base.layer])) != nil else { return nil }
+    /// Fills `buffer` with the bytes of a base, which nobody has checked; false when its layer is not here or lacks them.
+    func read(_ base: PatchBase, into buffer: UnsafeMutableRawBufferPointer) -> Bool {
+        guard (try? pin([base.layer])) != nil else { return false }
         defer { unpin([base.layer]) }
-        guard let manifest = try? manifest(of: base.layer), base.fits(manifest) else { return nil }
-        return try? [UInt8](unsafeUninitializedCapacity: base.bytes) { buffer, count in
+        guard let manifest = try? manifest(of: base.layer), base.fits(manifest) else { return false }
+        do throws(SnapshotError) {
             var reader = try ChunkReader(manifest, at: contentPath(of: base.layer))
+            var start = 0
             for stretch in base.stretches {
-                let room = UnsafeMutableRawBufferPointer(buffer)[count..<count + stretch.length]
-                try reader.read(into: UnsafeMutableRawBufferPointer(rebasing: room), from: stretch.place)
-                count += stretch.length
+                let room = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + stretch.length])
+                try reader.read(into: room, from: stretch.place)
+                start += stretch.length
             }
-        }
+        } catch { return false }
+        return true
     }
 }

@@ -122,12 +122,25 @@ final class PulledLayer: Sendable {
         return nil
     }
 
-    /// Checks and stores one chunk.
-    ///
-    /// - Returns: whether the bytes are the chunk's.
-    func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
-        var storing = try ChunkStoring(self, [ordinal..<ordinal + 1])
-        return try storing.take(bytes) == nil
+    /// Stores chunks that are at hand whole, best in the layer's order: neighbours share open files and directories.
+    struct WholeChunks: ~Copyable {
+        private let target: PulledLayer
+        private var writer: ChunkWriter
+
+        init(of target: PulledLayer) throws(SnapshotError) {
+            self.target = target
+            writer = try ChunkWriter(target.manifest, at: target.layer.contentPath, isFresh: target.isFresh)
+        }
+
+        /// Checks and stores one chunk; returns whether the bytes are the chunk's.
+        mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
+            guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
+            for place in target.table.places(of: ordinal) {
+                try writer.write(bytes, at: place, 0)
+                if try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }
+            }
+            return true
+        }
     }
 
     /// Chunks on their way into the files.

@@ -1,10 +1,10 @@
 internal import CZstd
 internal import Synchronization
 
-/// Compresses packs, one at a time.
+/// Compresses packs and unpacks patches, one at a time.
 ///
-/// The memory that they are read and compressed in is kept, up to two packs' lengths: fresh pages for each pack took a sixth
-/// of a holder's processor time.
+/// The memory that they are read and compressed in is kept, up to the length of two packs and a patch's base: fresh pages for
+/// each pack took a sixth of a holder's processor time.
 // @unchecked: context and memory are touched by who has the turn only, and not after it.
 final class ZstdCoder: @unchecked Sendable {
     private let turn = Mutex(())
@@ -18,69 +18,92 @@ final class ZstdCoder: @unchecked Sendable {
         encoded.deallocate()
     }
 
-    private func reserve(_ count: Int) {
-        guard plain.count < count else { return }
-        plain.deallocate()
-        encoded.deallocate()
-        plain = .allocate(byteCount: count, alignment: 64)
-        encoded = .allocate(byteCount: count, alignment: 64)
+    private static func reserve(_ count: Int, in memory: inout UnsafeMutableRawBufferPointer) {
+        guard memory.count < count else { return }
+        memory.deallocate()
+        memory = .allocate(byteCount: count + spareBytes, alignment: 64)
     }
 
     /// Lets `fill` write `count` bytes and shows them to `use`, with one frame of them unless that would not be shorter.
     ///
-    /// With a level of nil they are not compressed. The frame may refer to the bytes of `prefix`. What is shown is there until `use` returns.
+    /// With a level of nil they are not compressed. The frame may refer to `prefixBytes` more bytes, which `fill` writes before
+    /// them: zstd takes a fifth less time if both lie in one piece. The bytes are there until `use` returns.
     func encode<Result: Sendable>(
-        _ count: Int, level: Int32?, prefix: [UInt8] = [], fill: (UnsafeMutableRawBufferPointer) throws -> Void,
+        _ count: Int, level: Int32?, prefixBytes: Int = 0, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
     ) throws -> Result {
         try turn.withLock { _ in
-            reserve(count)
-            let plain = UnsafeMutableRawBufferPointer(rebasing: plain[..<count])
-            try fill(plain)
-            guard let level, count > Self.bytesMin, let context else {
-                return try use(UnsafeRawBufferPointer(plain), nil)
-            }
+            Self.reserve(prefixBytes + count, in: &plain)
+            Self.reserve(count, in: &encoded)
+            try fill(UnsafeMutableRawBufferPointer(rebasing: plain[..<(prefixBytes + count)]))
+            let pack = UnsafeRawBufferPointer(rebasing: plain[prefixBytes..<prefixBytes + count])
+            guard let level, count > Self.bytesMin, let context else { return try use(pack, nil) }
             let size =
-                prefix.isEmpty
-                ? ZSTD_compressCCtx(context, encoded.baseAddress, count - 1, plain.baseAddress, count, level)
-                : compress(count, in: context, level: level, after: prefix)
+                prefixBytes == 0
+                ? ZSTD_compressCCtx(context, encoded.baseAddress, count - 1, pack.baseAddress, count, level)
+                : compress(pack, in: context, level: level, after: prefixBytes)
             let isShorter = ZSTD_isError(size) == 0
-            let frame = isShorter ? UnsafeRawBufferPointer(rebasing: encoded[..<size]) : nil
-            return try use(UnsafeRawBufferPointer(plain), frame)
+            return try use(pack, isShorter ? UnsafeRawBufferPointer(rebasing: encoded[..<size]) : nil)
         }
     }
 
-    private func compress(_ count: Int, in context: OpaquePointer, level: Int32, after prefix: [UInt8]) -> Int {
+    private func compress(
+        _ pack: UnsafeRawBufferPointer, in context: OpaquePointer, level: Int32, after prefixBytes: Int
+    ) -> Int {
         ZSTD_CCtx_reset(context, ZSTD_reset_session_and_parameters)
         ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, level)
         // The window holds base and pack. The level's own small tables would forget most of the base.
         ZSTD_CCtx_setParameter(context, ZSTD_c_windowLog, 25)
         ZSTD_CCtx_setParameter(context, ZSTD_c_hashLog, 20)
         ZSTD_CCtx_setParameter(context, ZSTD_c_chainLog, 20)
-        return prefix.withUnsafeBytes { prefix in
-            ZSTD_CCtx_refPrefix(context, prefix.baseAddress, prefix.count)
-            return ZSTD_compress2(context, encoded.baseAddress, count - 1, plain.baseAddress, count)
+        ZSTD_CCtx_refPrefix(context, plain.baseAddress, prefixBytes)
+        return ZSTD_compress2(context, encoded.baseAddress, pack.count - 1, pack.baseAddress, pack.count)
+    }
+
+    /// Shows `use` the `count` bytes of a frame that refers to `prefixBytes` bytes, which `fill` writes.
+    ///
+    /// - Returns: nil when `fill` fails, or the frame is damaged or holds another number of bytes.
+    func decode<Result: Sendable>(
+        _ frame: ArraySlice<UInt8>, count: Int, prefixBytes: Int, fill: (UnsafeMutableRawBufferPointer) -> Bool,
+        use: (UnsafeRawBufferPointer) throws -> Result
+    ) throws -> Result? {
+        try turn.withLock { _ in
+            Self.reserve(prefixBytes + count, in: &plain)
+            let prefix = UnsafeMutableRawBufferPointer(rebasing: plain[..<prefixBytes])
+            let pack = UnsafeMutableRawBufferPointer(rebasing: plain[prefixBytes..<prefixBytes + count])
+            guard fill(prefix), Self.decompress(frame, into: pack, after: UnsafeRawBufferPointer(prefix)) else {
+                return nil
+            }
+            return try use(UnsafeRawBufferPointer(pack))
         }
     }
 
+    /// Untouched pages cost nothing, and spare a new allocation for each pack that is a little longer.
+    private static let spareBytes = 1 << 20
     /// Fewer bytes than this do not get shorter.
     private static let bytesMin = 64
 
     /// The `count` bytes that one frame holds; nil when it is damaged or holds another number of bytes.
     ///
     /// Whatever the frame says, no more than `count` bytes are taken.
-    static func decompress(_ encoded: ArraySlice<UInt8>, count: Int, prefix: [UInt8] = []) -> [UInt8]? {
-        guard let context = ZSTD_createDCtx() else { return nil }
-        defer { ZSTD_freeDCtx(context) }
+    static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
-            let size = prefix.withUnsafeBytes { prefix in
-                if !prefix.isEmpty { ZSTD_DCtx_refPrefix(context, prefix.baseAddress, prefix.count) }
-                return encoded.withUnsafeBytes {
-                    ZSTD_decompressDCtx(context, buffer.baseAddress, count, $0.baseAddress, $0.count)
-                }
-            }
-            filled = ZSTD_isError(size) != 0 ? 0 : size
+            let room = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
+            filled = decompress(encoded, into: room, after: UnsafeRawBufferPointer(start: nil, count: 0)) ? count : 0
         }
         return bytes.count == count ? bytes : nil
+    }
+
+    /// Whether the frame has filled `room` exactly.
+    private static func decompress(
+        _ frame: ArraySlice<UInt8>, into room: UnsafeMutableRawBufferPointer, after prefix: UnsafeRawBufferPointer
+    ) -> Bool {
+        guard let context = ZSTD_createDCtx() else { return false }
+        defer { ZSTD_freeDCtx(context) }
+        if !prefix.isEmpty { ZSTD_DCtx_refPrefix(context, prefix.baseAddress, prefix.count) }
+        let size = frame.withUnsafeBytes {
+            ZSTD_decompressDCtx(context, room.baseAddress, room.count, $0.baseAddress, $0.count)
+        }
+        return ZSTD_isError(size) == 0 && size == room.count
     }
 }
