@@ -60,10 +60,8 @@ enum SSHForwarder {
                 }
                 group.addTask {
                     while let piece = try? await agent.read() {
-                        let written: Void? = try? await BlockingThread.run {
-                            try socket.writeAll(piece, name: "ssh socket")
-                        }
-                        guard written != nil else { break }
+                        let isSent = try? await BlockingThread.run { send(piece, to: socket) }
+                        guard isSent == true else { break }
                     }
                     // The agent has gone; a step that still writes is told so.
                     shutdown(socket.number, Int32(SHUT_RDWR))
@@ -74,6 +72,19 @@ enum SSHForwarder {
             agent.close()
         }
         agent.close()
+    }
+
+    /// False when the step has closed its end, which raises no SIGPIPE.
+    private static func send(_ piece: [UInt8], to socket: FileDescriptor) -> Bool {
+        var rest = piece[...]
+        while !rest.isEmpty {
+            let count = rest.withUnsafeBytes {
+                Glibc.send(socket.number, $0.baseAddress, $0.count, Int32(MSG_NOSIGNAL))
+            }
+            guard count >= 0 || errno == EINTR else { return false }
+            rest = rest.dropFirst(max(0, count))
+        }
+        return true
     }
 
     private static func readPiece(_ socket: FileDescriptor) -> [UInt8] {
