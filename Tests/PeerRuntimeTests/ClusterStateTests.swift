@@ -8,6 +8,7 @@ import OCI
 import Ports
 import Records
 import Sodium
+import Solver
 import Synchronization
 import Testing
 
@@ -122,6 +123,28 @@ struct ClusterStateTests {
             try owner.store.flush()
             #expect(try owner.store.record(for: keys[0])?.lastUsed ?? 0 > 1)
             #expect(try owner.store.record(for: keys[1])?.lastUsed == 1)
+        }
+    }
+
+    @Test func `a node asks a peer whose digest it lacks, and believes a digest that it has`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (owner, reader) = (cluster.nodes[0], cluster.nodes[1])
+            // Never announced, so that only a question finds it.
+            let key = CacheKey(Digest.of([1]))
+            try owner.store.store(
+                CacheRecord(
+                    key: key, canonicalKey: key, outputs: [nil], created: 1, lastUsed: 1, cost: 1, description: "step"))
+            try await TestCluster.wait("the digest is there") {
+                await reader.digests.withoutDigest(among: [owner.selfID]).isEmpty
+            }
+            #expect(await reader.records.find(key) == nil)
+            let gone = MemberChange(leaving: try #require(reader.cluster.livePeers.first))
+            // Any news of the owner bring its digest back.
+            try await TestCluster.wait("the reader finds the record without a digest") {
+                await reader.digests.memberChanged(gone, clusterSize: 2)
+                return await reader.records.find(key)?.result.holders == [owner.selfID]
+            }
+            #expect(await reader.digests.holders(of: key).isEmpty)
         }
     }
 

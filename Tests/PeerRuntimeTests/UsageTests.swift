@@ -30,10 +30,13 @@ struct UsageTests {
             try await build(["echo 12345 > /a"], at: node, "b", cluster)
             let layers = node.settings.root + "/snapshots/layers"
             try FileManager.default.moveItem(atPath: layers, toPath: layers + "-aside")
-            await node.reportLoad()
+            // The node reports by itself too, and an older report of its own may arrive after this one.
+            try await TestCluster.wait("the report has the bytes of all layers") {
+                await node.reportLoad()
+                let bytes = await node.members().first?.cacheBytes ?? 0
+                return bytes == node.parts.snapshots.totals.bytes && bytes > 6
+            }
             try FileManager.default.moveItem(atPath: layers + "-aside", toPath: layers)
-            let bytes = try #require(await node.members().first).cacheBytes
-            #expect(bytes == node.parts.snapshots.totals.bytes && bytes > 6)
         }
     }
 
