@@ -70,6 +70,24 @@ import Testing
         #expect(effects.count == 1 && decision.node == peer(5) && decision.candidates.count == 2)
     }
 
+    @Test func `among hundreds of idle peers a busy holder is asked, and then the node that got a sibling`() throws {
+        var peers = (2...300).map { known($0) }
+        (peers[200].running, peers[200].queued) = (2, 500)
+        let (holder, step) = (peers[200].peer, try request(holders: [peers[200].peer]))
+        var (queue, orders) = orders(step, peers)
+        let first = try question(orders).peers
+        #expect(first.count == Placement.askedMax + 1 && first.last == holder)
+        _ = queue.handle(.offered(placement(1), [offer(first[0].rawValue)]))
+        _ = queue.handle(.requested(placement(2), step))
+        orders = queue.handle(.surveyed(placement(2), home: known(1), peers: peers)).map(\.order)
+        let second = try question(orders).peers
+        #expect(second.suffix(2) == [holder, first[0]])
+        // Both are full and lack the input, but the one fetches it anyway.
+        var offers = [offer(second[0].rawValue, running: 2), offer(first[0].rawValue, running: 2)]
+        (offers[0].bytesToPull, offers[1].bytesToPull) = (900_000_000, 1_000_000_000)
+        #expect(try decision(queue.handle(.offered(placement(2), offers))).node == first[0])
+    }
+
     @Test func `segments are placed one at a time, and what was given away counts as load`() throws {
         var (queue, _) = orders(try request(), [known(2)])
         #expect(queue.handle(.requested(placement(2), try request())) == [])

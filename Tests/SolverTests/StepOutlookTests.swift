@@ -55,6 +55,32 @@ import Testing
         #expect(waits == [26, 16, 26])
     }
 
+    @Test func `a long queue gives away steps behind its most urgent one, and asks their taker again`() {
+        let steps = (0..<40).map {
+            QueueRelief.Step(
+                number: $0, since: .zero, inputs: [], outlook: StepOutlook(seconds: 10, chainSeconds: Double(99 - $0)))
+        }
+        let peers = (2...200).map { KnownNode(peer: PeerID(rawValue: $0), slots: 1) }
+        let own = PeerID(rawValue: 1)
+        var (relief, takers) = (QueueRelief(node: own), [PeerID]())
+        for round in 1...4 {
+            let now = MonotonicInstant.zero + .seconds(2 * round)
+            var effects = relief.handle(.due(steps, peers: peers), at: now)
+            while case .ask(let question) = effects.first {
+                let offers = ((question.asksHome ? [own] : []) + question.peers).map { peer in
+                    var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, seeksSlots: true)
+                    // The first step waits as long here as anywhere.
+                    let behind: Double = 99 - (question.step?.outlook?.chainSeconds ?? 99)
+                    offer.waitSeconds = peer == own ? 10 + 10 * behind : takers.contains(peer) ? 9 : 10
+                    return offer
+                }
+                effects = relief.handle(.offered(offers), at: now)
+            }
+            for case .giveBack(_, let taker) in effects { takers.append(taker) }
+        }
+        #expect(takers.count > 1 && Set(takers).count == 1, "\(takers)")
+    }
+
     @Test func `all homes ask the same keeper, each once`() throws {
         let peers = (1...9).map { PeerID(rawValue: $0) }
         var keepers = TimeKeepers()

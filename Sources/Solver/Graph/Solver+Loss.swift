@@ -25,8 +25,13 @@ extension Solver {
     }
 
     mutating func nodeLost(_ node: PeerID) {
-        for segment in segmentNodes.keys.sorted() where segmentNodes[segment] == node { segmentNodes[segment] = nil }
-        for id in order {
+        segmentNodes = segmentNodes.filter { $0.value != node }
+        // Among hundreds of nodes most losses touch nothing here.
+        let isTouched = live.values.indices.contains {
+            live.values[$0].state == .running(on: node) || live.values[$0].traced?.holders.contains(node) == true
+                || live.values[$0].result?.holders.contains(node) == true
+        }
+        for id in isTouched ? order : [] {
             if live[id]?.state == .running(on: node) {
                 effects.append(.cancel(id))
                 lost(id, on: node)

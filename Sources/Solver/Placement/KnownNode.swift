@@ -27,6 +27,9 @@ package struct KnownNode: Hashable, Sendable {
         self.queued = queued
     }
 
+    /// Whether a peer may give it a step of that platform.
+    func takesWork(for platform: Platform?) -> Bool { !isSuspect && standing != .draining && runs(platform) }
+
     /// Whether it runs steps of the platform's architecture; steps without a platform run everywhere.
     func runs(_ platform: Platform?) -> Bool {
         guard let platform, let platforms else { return true }

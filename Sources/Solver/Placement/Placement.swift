@@ -22,6 +22,8 @@ package struct Candidate: Hashable, Sendable {
     package var lendsSlot = false
     /// The time until the step would have a slot, by the outlooks of the steps there; nil when the node does not say.
     package var waitSeconds: Double?
+    /// Bytes of the inputs that it needs for an earlier step anyway.
+    var sharedBytes: Int64 = 0
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
@@ -59,13 +61,11 @@ package struct RankedCandidate: Hashable, Sendable {
     package var queueDelaySeconds: Double
     package var pullSeconds: Double
     package var runSeconds: Double
+    /// At a node without a free slot the pull also holds up the inputs of others.
+    var tollSeconds: Double
 
-    /// `max(queue delay, pull time) + run time`: pulling goes on while the segment waits for its slot.
-    ///
-    /// At a node with a queue the pull also holds up the inputs of others.
-    package var scoreSeconds: Double {
-        max(queueDelaySeconds, pullSeconds) + runSeconds + (candidate.queued > 0 ? Placement.linkToll * pullSeconds : 0)
-    }
+    /// `max(queue delay, pull time) + run time + toll`: pulling goes on while the segment waits for its slot.
+    package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds + tollSeconds }
 }
 
 /// How good a node is for new work; a later kind gets some only when there is no earlier one.
@@ -87,10 +87,12 @@ package enum Placement {
     package static let contention = 0.5
     /// The seconds that a second on the link of a busy node costs: without that toll a full cluster moves three times the
     /// bytes for shorter waits, and then waits for its links.
-    package static let linkToll = 8.0
+    package static let linkToll = 16.0
+    /// The same for the step of a small build, which has few inputs and cannot make up for a wait.
+    static let smallLinkToll = 4.0
     /// Scores closer than this are a tie: estimates are not better than that.
     package static let tieSeconds = 0.02
-    /// Candidates that are asked before a segment is placed; the gossiped load of the rest is too old to matter.
+    /// Candidates that are asked for their gossiped load before a segment is placed; nodes with its inputs come on top.
     package static let askedMax = 3
     /// Assumed for each link, as pulls are not measured: 1 Gbit/s.
     package static let linkRateDefault = 100_000_000.0
@@ -108,17 +110,19 @@ package enum Placement {
     }
 
     /// The score of one candidate for work of `runSeconds` on an idle node of speed 1.
-    package static func rank(_ candidate: Candidate, runSeconds: Double) -> RankedCandidate {
+    package static func rank(_ candidate: Candidate, runSeconds: Double, isSmall: Bool = false) -> RankedCandidate {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
         // With a free slot there is no wait; else the k-th in line waits for k of the node's slots to finish.
         let wait = candidate.waitSeconds ?? ahead / slots * runSeconds
         let delay = ahead > 0 && !candidate.lendsSlot ? wait : 0
         let share = min(1, Double(candidate.running) / slots)
+        let tolled = candidate.freeSlots == 0 ? max(0, candidate.bytesToPull - candidate.sharedBytes) : 0
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,
             pullSeconds: candidate.pullSeconds,
-            runSeconds: runSeconds * (1 + contention * share) / max(0.01, candidate.speed))
+            runSeconds: runSeconds * (1 + contention * share) / max(0.01, candidate.speed),
+            tollSeconds: (isSmall ? smallLinkToll : linkToll) * Double(tolled) / max(1, candidate.linkRate))
     }
 
     /// The candidates, best first; at most `count` of them.
@@ -126,9 +130,10 @@ package enum Placement {
     /// Ties go to the holder of the primary input, then to the home node, which has the client, then by rendezvous hash
     /// of the segment's key, so that equal work of different homes meets.
     package static func rank(
-        _ candidates: [Candidate], runSeconds: Double, home: PeerID, key: Digest, best count: Int = .max
+        _ candidates: [Candidate], runSeconds: Double, isSmall: Bool = false, home: PeerID, key: Digest,
+        best count: Int = .max
     ) -> [RankedCandidate] {
-        let ranked = candidates.map { rank($0, runSeconds: runSeconds) }
+        let ranked = candidates.map { rank($0, runSeconds: runSeconds, isSmall: isSmall) }
         let best = ranked.map(\.scoreSeconds).min() ?? 0
         // Of hundreds only the first few are wanted: the rest is not sorted.
         var first: [(place: (Double, Int, UInt64, PeerID), index: Int)] = []

@@ -64,8 +64,8 @@ package struct PlacementQuestion: Hashable, Sendable {
     package var step: SlotRequest?
 }
 
-/// Chooses nodes for the segments of a home: gossiped load narrows the choice, the best few are asked, and the least score
-/// wins.
+/// Chooses nodes for the segments of a home: gossiped load narrows the choice, the best few and nodes with the inputs
+/// are asked, and the least score wins.
 ///
 /// Segments are placed one at a time: two branches that are decided at once would both see the same idle node. What this
 /// home gave to a node and has not got back counts as that node's load.
@@ -105,6 +105,7 @@ package struct PlacementQueue: Sendable {
     private var downloads = DownloadRate()
     /// Vertices that this home gave to a node and that have not come back.
     private var outstanding: [PeerID: Int] = [:]
+    private var receivers = InputReceivers()
     /// Placements in the order in which they came; the first is being decided.
     private var line: [(id: PlacementID, request: PlacementRequest)] = []
     private var newest = PlacementID(number: 0)
@@ -193,7 +194,8 @@ package struct PlacementQueue: Sendable {
         let request = turn(of: id)
         precondition(search == nil, "placement \(id.number) was told twice which nodes are there")
         let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.coarse($1)) }
-        var choice = PlacementSearch(request, home: home, peers: peers, runSeconds: seconds)
+        let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
+        var choice = PlacementSearch(request, home: home, peers: peers, receivers: near, runSeconds: seconds)
         let order = choice.begin(outstanding)
         search = choice
         return follow(order, for: id)
@@ -206,6 +208,7 @@ package struct PlacementQueue: Sendable {
 
     private mutating func settle(_ decision: PlacementDecision?) -> Effect {
         search = nil
+        if let decision, !decision.candidates.isEmpty { receivers.note(line[0].request.assignment, at: decision.node) }
         if let decision { outstanding[decision.node, default: 0] += 1 }
         return Effect(placement: line.removeFirst().id, order: .settle(decision))
     }

@@ -4,11 +4,17 @@ internal import OCI
 
 /// The choice of a node for one segment: which nodes to ask, in which order, and whose offer wins.
 struct PlacementSearch: Sendable {
+    /// Peers of each standing whose gossiped load is weighed: in a larger cluster that load is too old to matter.
+    private static let weighedMax = 32
+    /// Holders of inputs that are asked whatever gossip says: a busy one may still beat a pull.
+    private static let holdersMax = 2
+
     private let assignment: Assignment
     private let step: SlotRequest?
     private let home: PeerID
     /// Peers that may have the segment.
     private let peers: [KnownNode]
+    private let receivers: [PeerID]
     private let runSeconds: Double
     private let layers: [LayerDescriptor]
     private let bytes: Int64
@@ -22,26 +28,52 @@ struct PlacementSearch: Sendable {
     /// The best of those that were asked first.
     private var silent: PeerID?
 
-    init(_ request: PlacementRequest, home: KnownNode, peers: [KnownNode], runSeconds: Double) {
+    /// `receivers` have a step of this home with the same primary input.
+    init(_ request: PlacementRequest, home: KnownNode, peers: [KnownNode], receivers: [PeerID], runSeconds: Double) {
         assignment = request.assignment
         step = request.step
         self.home = home.peer
+        self.receivers = receivers
         self.runSeconds = runSeconds
-        let peers = peers.filter { !$0.isSuspect && $0.standing != .draining && $0.runs(request.platform) }
-        self.peers = peers
         // For a platform that is not its own this node has an emulator at most.
-        let nodes = peers + (peers.isEmpty || home.runs(request.platform) ? [home] : [])
-        groups = Placement.groups(nodes.map { ($0.peer, $0.standing) }, excluding: request.assignment.excluded)[...]
+        let own = home.runs(request.platform) || !peers.contains { $0.takesWork(for: request.platform) } ? [home] : []
         begunAt = request.assignment.node.flatMap { node in
             // A draining home is asked again after all others: its steps would end with it.
-            let goesOn = nodes.contains { $0.peer == node && $0.standing < .draining }
+            let goesOn =
+                own.contains { $0.peer == node && $0.standing < .draining }
+                || peers.contains { $0.peer == node && $0.standing < .draining && $0.takesWork(for: request.platform) }
             return goesOn && !request.assignment.excluded.contains(node) ? node : nil
         }
+        self.peers = begunAt == nil ? Self.weighed(of: peers, for: request, with: receivers) : []
+        let nodes = (self.peers + own).map { ($0.peer, $0.standing) }
+        groups = Placement.groups(nodes, excluding: request.assignment.excluded)[...]
         var seen: Set<Digest> = []
         layers = (assignment.inputs + assignment.sideInputs).flatMap(\.chain.layers).filter {
             seen.insert($0.id).inserted
         }
         bytes = layers.totalBytes
+    }
+
+    /// The peers that may have the segment: all with some of its inputs, and others from a place that its key decides.
+    private static func weighed(
+        of peers: [KnownNode], for request: PlacementRequest, with receivers: [PeerID]
+    ) -> [KnownNode] {
+        let assignment = request.assignment
+        let near = Array(Set(receivers + (assignment.inputs + assignment.sideInputs).flatMap(\.holders)))
+        let draw = assignment.key.digest.bytes.prefix(4).reduce(0) { $0 << 8 | Int($1) }
+        let first = draw % max(1, peers.count)
+        var (weighed, counts) = ([KnownNode](), Standing.allCases.map { _ in 0 })
+        for part in [first..<peers.count, 0..<first] {
+            for place in part {
+                let (peer, kind) = (peers[place].peer, peers[place].standing.rawValue)
+                guard counts[kind] < weighedMax || near.contains(peer), peers[place].takesWork(for: request.platform),
+                    !assignment.excluded.contains(peer)
+                else { continue }
+                counts[kind] += 1
+                weighed.append(peers[place])
+            }
+        }
+        return weighed
     }
 
     /// A segment stays where it began; else the first group is asked.
@@ -54,7 +86,14 @@ struct PlacementSearch: Sendable {
         for candidate in candidates {
             precondition(asked.contains(candidate.peer), "\(candidate.peer) made an offer and was not asked")
         }
-        let ranked = rank(candidates.map { $0.counting(given[$0.peer] ?? 0) })
+        let ranked = rank(
+            candidates.map { offer in
+                var offer = offer.counting(given[offer.peer] ?? 0)
+                if receivers.contains(offer.peer) {
+                    offer.sharedBytes = assignment.inputs.first?.chain.layers.totalBytes ?? 0
+                }
+                return offer
+            })
         guard let first = ranked.first else { return ask(outstanding) }
         return .settle(PlacementDecision(node: first.candidate.peer, candidates: ranked))
     }
@@ -63,10 +102,14 @@ struct PlacementSearch: Sendable {
         // No offer has come in time: one of the nodes may be slow rather than gone.
         guard let group = groups.popFirst() else { return .settle(silent.map { PlacementDecision(node: $0) }) }
         given = outstanding
-        let members = Set(group)
-        let best = rank(peers.filter { members.contains($0.peer) }.map(estimate), best: Placement.askedMax)
+        let members = peers.filter { group.contains($0.peer) }
+        var best = rank(members.map(estimate), best: Placement.askedMax).map(\.candidate.peer)
+        let holders = rank(members.compactMap(holding), best: Self.holdersMax).map(\.candidate.peer)
+        for peer in holders + receivers where peer != home && group.contains(peer) && !best.contains(peer) {
+            best.append(peer)
+        }
         let question = PlacementQuestion(
-            asksHome: group.contains(home), peers: best.map(\.candidate.peer), layers: layers,
+            asksHome: group.contains(home), peers: best, layers: layers,
             primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step)
         silent = silent ?? question.peers.first
         asked = Set(question.peers + (question.asksHome ? [home] : []))
@@ -82,8 +125,22 @@ struct PlacementSearch: Sendable {
         ).counting(given[node.peer] ?? 0)
     }
 
+    /// A holder of some inputs as if it were idle; nil for other nodes.
+    private func holding(_ node: KnownNode) -> Candidate? {
+        let holds = { (input: Assignment.Input) in input.holders.contains(node.peer) }
+        guard assignment.inputs.contains(where: holds) || assignment.sideInputs.contains(where: holds) else {
+            return nil
+        }
+        let held = Set((assignment.inputs + assignment.sideInputs).filter(holds).flatMap(\.chain.layers).map(\.id))
+        return Candidate(
+            peer: node.peer, slots: node.slots, running: 0, queued: 0,
+            bytesToPull: layers.filter { !held.contains($0.id) }.totalBytes)
+    }
+
     private func rank(_ candidates: [Candidate], best count: Int = .max) -> [RankedCandidate] {
-        Placement.rank(candidates, runSeconds: runSeconds, home: home, key: assignment.key.digest, best: count)
+        Placement.rank(
+            candidates, runSeconds: runSeconds, isSmall: step?.outlook?.isSmall == true, home: home,
+            key: assignment.key.digest, best: count)
     }
 }
 

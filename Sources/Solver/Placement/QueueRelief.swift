@@ -6,7 +6,7 @@ package import OCI
 /// The node with the queue looks, as only it knows that a step has not begun. It gives the step back to its home with the
 /// name of a free node, and the home places it anew (`StepMoves`). A step moves once it has waited as long as its inputs
 /// take to that node: the cluster never spends more time on moves than steps have lost in queues. While no
-/// slot is free, the most urgent step moves to a node where it would start much sooner.
+/// slot is free, steps move to nodes where they would start much sooner (`WaitComparison`).
 package struct QueueRelief: Sendable {
     /// The pause between two rounds of questions, and the shortest wait that is worth a move.
     package static let period = Duration.milliseconds(200)
@@ -18,12 +18,6 @@ package struct QueueRelief: Sendable {
     private static let questionsHeard = 4
     /// Nodes that one round asks for their load, and offers that it asks for afterwards.
     private static let askedMax = 256
-
-    /// Between two comparisons of waits, and the nodes that each asks.
-    private static let comparingPeriod = Duration.seconds(2)
-    private static let comparedMax = 8
-    /// A step changes queues only if it starts so much sooner: estimates are not better than that.
-    private static let gainSecondsMin = 5.0
 
     /// A step that waits for a slot and may run elsewhere.
     package struct Step: Hashable, Sendable {
@@ -38,7 +32,8 @@ package struct QueueRelief: Sendable {
         package var shunned: [PeerID]
         /// Nil when its home has not said.
         package var outlook: StepOutlook?
-        private let pullSeconds: Double
+        /// From then on it has waited so long that any free node is worth a move.
+        package let goesAnywhereFrom: MonotonicInstant
 
         package init(
             number: Int, since: MonotonicInstant, platform: Platform? = nil, inputs: [Assignment.Input],
@@ -51,13 +46,12 @@ package struct QueueRelief: Sendable {
             layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
             self.shunned = shunned
             self.outlook = outlook
-            pullSeconds = Double(layers.totalBytes) / Placement.linkRateDefault
+            let pullSeconds = StepOutlook.clamped(Double(layers.totalBytes) / Placement.linkRateDefault)
+            goesAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
         }
 
         /// Whether it has waited so long that any free node is worth a move.
-        package func goesAnywhere(at now: MonotonicInstant) -> Bool {
-            Double(now.nanoseconds - since.nanoseconds) >= pullSeconds * 1e9
-        }
+        package func goesAnywhere(at now: MonotonicInstant) -> Bool { now >= goesAnywhereFrom }
     }
 
     package enum Event: Sendable {
@@ -87,26 +81,33 @@ package struct QueueRelief: Sendable {
     private var room: [PeerID: Int] = [:]
     private var offersLeft = 0
 
-    private let node: PeerID
-    /// The step for which the round asks how long it would wait elsewhere, and when that was asked last.
-    private var urgent: Step?
-    private var comparedAt: MonotonicInstant?
+    private var comparison: WaitComparison
+    /// The step for which the round asks how long it would wait elsewhere, and at which nodes.
+    private var compared: (step: Step, asked: [KnownNode])?
 
     package init(node: PeerID) {
-        self.node = node
+        comparison = WaitComparison(node: node)
         cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
     }
 
     /// Takes what happened and returns what to do.
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
+        let effects = advance(event, at: now)
+        // The caller's next change of its queue would have to copy all steps.
+        if effects.isEmpty || compared != nil { steps = [] }
+        return effects
+    }
+
+    private mutating func advance(_ event: Event, at now: MonotonicInstant) -> [Effect] {
         switch event {
         case .due(let waiting, let peers): return begin(waiting, peers, at: now)
         case .offered(let offers):
-            if let step = urgent { return moveToShorterWait(step, offers) }
+            if let (step, asked) = compared {
+                return comparison.taker(of: step, among: asked, offers).map { [.giveBack(step.number, to: $0)] } ?? []
+            }
             guard let (step, asked) = offered else {
-                let asked = nodes
                 noteLoads(offers)
-                guard !nodes.isEmpty else { return compareWaits(with: asked, at: now) }
+                guard !room.isEmpty else { return compareWaits(at: now) }
                 steps = steps.sorted { $0.outlook?.urgency ?? 0 > $1.outlook?.urgency ?? 0 }[...]
                 return askForNextStep(at: now)
             }
@@ -115,9 +116,12 @@ package struct QueueRelief: Sendable {
     }
 
     private mutating func begin(_ waiting: [Step], _ peers: [KnownNode], at now: MonotonicInstant) -> [Effect] {
-        steps = waiting.prefix { now.nanoseconds - $0.since.nanoseconds >= Self.period.nanoseconds }
-        (offered, urgent, nodes, offersLeft) = (nil, nil, [], Self.askedMax)
+        let latest = now.nanoseconds - Self.period.nanoseconds
+        steps = waiting.prefix(waiting.lastIndex { $0.since.nanoseconds <= latest }.map { $0 + 1 } ?? 0)
+        (offered, compared, offersLeft) = (nil, nil, Self.askedMax)
+        nodes.removeAll(keepingCapacity: true)
         guard !steps.isEmpty else { return [] }
+        comparison.refresh(from: peers, at: now)
         for _ in peers.indices {
             guard nodes.count < breadth else { break }
             cursor = (cursor + 1) % peers.count
@@ -131,8 +135,8 @@ package struct QueueRelief: Sendable {
         let asked = nodes.count
         room = [:]
         for offer in offers where offer.freeSlots > 0 { room[offer.peer] = offer.freeSlots }
-        nodes = room.isEmpty ? [] : nodes.filter { room[$0.peer] != nil }
-        let fit = nodes.count { $0.standing == .well && $0.runs(steps.first?.platform) }
+        if !room.isEmpty { nodes.removeAll { room[$0.peer] == nil } }
+        let fit = room.isEmpty ? 0 : nodes.count { $0.standing == .well && $0.runs(steps.first?.platform) }
         let enough = offers.count(where: \.seeksSlots) + fit / max(1, steps.count)
         // None at all counts as a quarter of one: two such rounds lead to the widest.
         breadth = min(Self.askedMax, 4 * Self.questionsHeard * (asked + 1) / (4 * enough + 1) + 1)
@@ -165,29 +169,14 @@ package struct QueueRelief: Sendable {
         return taker.map { [.giveBack(step.number, to: $0)] } ?? []
     }
 
-    /// No slot is free: asks how long the most urgent step would wait here and at some of the others.
-    private mutating func compareWaits(with busy: [KnownNode], at now: MonotonicInstant) -> [Effect] {
-        guard comparedAt.map({ now - $0 >= Self.comparingPeriod }) ?? true,
-            let step = steps.max(by: { $0.outlook?.urgency ?? 0 < $1.outlook?.urgency ?? 0 }), step.outlook != nil
-        else { return [] }
-        let fit = busy.filter { $0.standing == .well && $0.runs(step.platform) && !step.shunned.contains($0.peer) }
-        guard !fit.isEmpty else { return [] }
-        (urgent, comparedAt) = (step, now)
+    /// No slot is free: asks how long a step would wait here and at some of the others.
+    private mutating func compareWaits(at now: MonotonicInstant) -> [Effect] {
+        compared = comparison.next(of: steps, beside: nodes, at: now)
+        guard let (step, asked) = compared else { return [] }
         let question = PlacementQuestion(
-            asksHome: true, peers: fit.prefix(Self.comparedMax).map(\.peer), layers: step.layers, primary: 0,
+            asksHome: true, peers: asked.map(\.peer), layers: step.layers, primary: 0,
             step: SlotRequest(build: "", outlook: step.outlook))
         return [.ask(question)]
-    }
-
-    private func moveToShorterWait(_ step: Step, _ offers: [Candidate]) -> [Effect] {
-        let start = { (offer: Candidate) in
-            (offer.waitSeconds ?? .infinity) + (1 + Placement.linkToll) * offer.pullSeconds
-        }
-        guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
-            let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
-            start(best) + Self.gainSecondsMin <= here
-        else { return [] }
-        return [.giveBack(step.number, to: best.peer)]
     }
 
     private func question(_ nodes: [KnownNode], _ layers: [LayerDescriptor]) -> Effect {

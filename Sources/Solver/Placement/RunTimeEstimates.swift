@@ -4,6 +4,8 @@ package struct RunTimeEstimates: Sendable {
     package static let newestWeight = 0.3
     /// Names that are remembered; the oldest are forgotten.
     package static let namesMax = 10_000
+    /// Characters of a name that count.
+    private static let charactersMax = 200
 
     private var seconds: [String: Double] = [:]
     private var order: [String] = []
@@ -31,9 +33,20 @@ package struct RunTimeEstimates: Sendable {
 
     /// A step's name without what changes from build to build: digits become `#`, blanks one.
     package static func coarse(_ name: String) -> String {
+        // Most names are printable ASCII, where a byte is a character and Unicode's tables are not needed.
+        guard name.utf8.contains(where: { $0 < 0x20 || $0 > 0x7e }) else {
+            var bytes: [UInt8] = []
+            bytes.reserveCapacity(min(charactersMax, name.utf8.count))
+            let (blank, mark) = (UInt8(ascii: " "), UInt8(ascii: "#"))
+            for byte in name.utf8.prefix(charactersMax) {
+                let normal = (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte) ? mark : byte
+                if normal != bytes.last ?? blank || normal != blank && normal != mark { bytes.append(normal) }
+            }
+            return String(decoding: bytes, as: UTF8.self)
+        }
         var result = ""
         var last: Character = " "
-        for character in name.prefix(200) {
+        for character in name.prefix(charactersMax) {
             let normal: Character = character.isNumber ? "#" : character.isWhitespace ? " " : character
             if normal == last, normal == " " || normal == "#" { continue }
             result.append(normal)

@@ -78,6 +78,7 @@ package struct SlotQueue: Sendable {
     package private(set) var wakeAt: MonotonicInstant?
 
     private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
+    private var outlooks = WaitingOutlooks()
     private var running: [Ticket: Running] = [:]
     private var accounts: [BuildID: SlotAccount] = [:]
     /// Builds with waiting steps.
@@ -156,20 +157,10 @@ package struct SlotQueue: Sendable {
             // A step that is overdue may go on for long.
             return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : Placement.runSecondsDefault)
         }
-        rests = (rests + Array(repeating: 0, count: max(0, slots - rests.count))).sorted().suffix(slots)
-        var (ahead, own) = ([Double](), isWaiting ? step : nil)
-        for other in waiting.values.map({ $0.request.outlook }) + arriving {
-            if own != nil, other == own {
-                own = nil
-            } else if other?.urgency ?? .infinity >= step.urgency {
-                ahead.append(other?.seconds ?? Placement.runSecondsDefault)
-            }
-        }
-        for seconds in ahead.sorted(by: >) {
-            rests[0] += seconds
-            for place in 1..<slots where rests[place] < rests[place - 1] { rests.swapAt(place, place - 1) }
-        }
-        return rests[0]
+        rests += repeatElement(0, count: max(0, slots - rests.count))
+        rests.sort()
+        rests.removeFirst(rests.count - slots)
+        return outlooks.wait(of: step, behind: arriving, isWaiting: isWaiting, rests: rests)
     }
 
     // MARK: Coming and going
@@ -179,6 +170,7 @@ package struct SlotQueue: Sendable {
         forgetIdleBuilds(at: now)
         arrivals += 1
         waiting[ticket] = (request, arrivals)
+        outlooks.add(ticket, request)
         var account = accounts.removeValue(forKey: request.build) ?? SlotAccount(at: now)
         if line.insert(request.build).inserted { account.turn = round + 1 }
         // A step that a more urgent build shares has that build's priority.
@@ -193,6 +185,7 @@ package struct SlotQueue: Sendable {
 
     private mutating func remove(_ ticket: Ticket, at now: MonotonicInstant) {
         if let build = waiting.removeValue(forKey: ticket)?.request.build {
+            outlooks.remove(ticket)
             if let index = accounts[build]?.waiting.firstIndex(of: ticket) {
                 accounts[build]?.waiting.remove(at: index)
             }
@@ -226,7 +219,8 @@ package struct SlotQueue: Sendable {
         guard !line.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
         guard !running.values.contains(where: \.request.isAlone) else { return nil }
         var blocked: SlotRequest?
-        for (ticket, request) in candidates(at: now) {
+        for ticket in candidates(at: now) {
+            guard let request = waiting[ticket]?.request else { continue }
             guard running.isEmpty || (!request.isAlone && fits(request)) else {
                 if request.isAlone { return nil }
                 blocked = blocked ?? request
@@ -256,18 +250,26 @@ package struct SlotQueue: Sendable {
     }
 
     /// The first waiting step of each build for which there is a slot, in the order of their claims to it.
-    private func candidates(at now: MonotonicInstant) -> [(ticket: Ticket, request: SlotRequest)] {
+    private func candidates(at now: MonotonicInstant) -> [Ticket] {
         let lenders = hasFreeSlot ? nil : self.lenders(at: now)
-        var found: [(ticket: Ticket, request: SlotRequest, rank: Rank)] = []
+        // A long queue is looked at each second, and as a rule no step in it may have a spare slot.
+        if let lenders,
+            !outlooks.steps.contains(where: { step in lenders.contains { $0.mayYield(to: step.priority, step.outlook) }
+                })
+        {
+            return []
+        }
+        var found: [(ticket: Ticket, rank: Rank)] = []
+        found.reserveCapacity(line.count)
         for build in line {
             guard let account = accounts[build], let ticket = account.waiting.first,
                 let (request, arrival) = waiting[ticket], !isAtLimit(request)
             else { continue }
             if let lenders, !lenders.contains(where: { $0.yields(to: request, of: account, at: now) }) { continue }
-            found.append((ticket, request, rank(request, of: account, arrival: arrival)))
+            found.append((ticket, rank(request, of: account, arrival: arrival)))
         }
         // No two have the same arrival: the order of the set does not show.
-        return found.sorted { $0.rank < $1.rank }.map { ($0.ticket, $0.request) }
+        return found.sorted { $0.rank < $1.rank }.map(\.ticket)
     }
 
     private func rank(_ request: SlotRequest, of account: SlotAccount, arrival: Int) -> Rank {
@@ -305,10 +307,16 @@ package struct SlotQueue: Sendable {
         /// Builds that are known to have more seconds of work get no spare slot for this one.
         var borrowerSecondsMax: Double
 
+        /// Whether it may yield to such a step, whatever that step's build has had here.
+        func mayYield(to other: BuildPriority, _ outlook: StepOutlook?) -> Bool {
+            guard other == priority else { return other > priority }
+            return big != nil && outlook?.buildSeconds ?? 0 <= borrowerSecondsMax
+        }
+
         func yields(to request: SlotRequest, of account: SlotAccount, at now: MonotonicInstant) -> Bool {
-            guard request.priority == priority else { return request.priority > priority }
+            guard mayYield(to: request.priority, request.outlook) else { return false }
+            guard request.priority == priority else { return true }
             guard let big, big.running > account.running else { return false }
-            guard request.outlook?.buildSeconds ?? 0 <= borrowerSecondsMax else { return false }
             let used = account.used(at: now)
             return used < SlotQueue.smallUse || used * SlotQueue.bigFactor <= big.used
         }

@@ -115,10 +115,10 @@ final class BuildAudit {
         guard world.settings.placement == .scored else { return }
         var idle: [SimulatedNode] = []
         for node in world.nodes {
-            let load = node.slots.current
+            let load = node.load
             let isFree =
                 node.isUp && node.drain == nil
-                && load.running + load.queued + node.executor.arriving.count < world.settings.slots
+                && load.running + load.queued + node.arrivingCount < world.settings.slots
             // A step that has come between two looks has used the slot, also one that still asks for its claim.
             let since =
                 isFree ? max(freeSince[node.number] ?? world.now, node.store.grewAt, node.executor.begunAt) : nil

@@ -72,17 +72,27 @@ final class BuildNetwork {
     }
 
     /// Asks others at once; `then` has the answers that came within `limit`, in the order of the peers.
+    ///
+    /// A node that answers nil declines at once.
     func ask<Answer>(
         _ peers: [PeerID], for asker: SimulatedNode, within limit: Duration,
-        _ answer: @escaping (SimulatedNode) -> Answer, then: @escaping ([Answer]) -> Void
+        _ answer: @escaping (SimulatedNode) -> Answer?, then: @escaping ([Answer]) -> Void
     ) {
-        let nodes = world.nodes(peers)
-        let delay = delay(asker, nodes.max { $0.slowness < $1.slowness } ?? asker)
-        asker.after(delay) {
-            var answers: [Answer] = []
-            answers.reserveCapacity(nodes.count)
-            for node in nodes where asker.reaches(node) { answers.append(answer(node)) }
-            asker.after(answers.count == peers.count ? delay : limit - delay) { then(answers) }
+        let world = world
+        let slowest = world.hasSlowLinks ? peers.max { world[$0].slowness < world[$1].slowness } : peers.first
+        let delay = delay(asker, slowest.map { world[$0] } ?? asker).nanoseconds
+        world.after(nanoseconds: delay, at: asker.number) {
+            var (answers, wait) = ([Answer](), delay)
+            answers.reserveCapacity(peers.count)
+            for peer in peers {
+                let node = world[peer]
+                if !asker.reaches(node) {
+                    wait = limit.nanoseconds - delay
+                } else if let given = answer(node) {
+                    answers.append(given)
+                }
+            }
+            world.after(nanoseconds: wait, at: asker.number) { [answers] in then(answers) }
         }
     }
 }

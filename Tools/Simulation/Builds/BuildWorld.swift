@@ -17,6 +17,12 @@ final class BuildWorld {
         var inputs: [Int]
     }
 
+    /// Something that will happen, unless it is a node's and the node is gone by then.
+    private struct Happening {
+        var node: Int?
+        var body: () -> Void
+    }
+
     private static let splitTime = Duration.seconds(20)
     private static let filledBytes: Int64 = 2_000_000_000
 
@@ -33,8 +39,9 @@ final class BuildWorld {
     var announced: [CacheKey: [(node: PeerID, since: MonotonicInstant)]] = [:]
     /// Builds that have not ended.
     private(set) var open: Int
+    private(set) var hasSlowLinks = false
     private var images: [CacheKey: LayerDescriptor] = [:]
-    private var heap = EventHeap<() -> Void>()
+    private var heap = EventHeap<Happening>()
     private let faults: [(fault: BuildScript.Fault, node: Int, second: Int)]
 
     init(_ settings: BuildRun, _ workload: BuildWorkload, _ script: BuildScript) {
@@ -64,7 +71,14 @@ final class BuildWorld {
 
     func hasOtherFaults(than kind: BuildScript.Fault) -> Bool { faults.contains { $0.fault != kind } }
 
-    func after(_ delay: Duration, _ happening: @escaping () -> Void) { heap.plan(happening, at: now + delay) }
+    func after(_ delay: Duration, _ happening: @escaping () -> Void) {
+        after(nanoseconds: delay.nanoseconds, at: nil, happening)
+    }
+
+    /// Plans something for the node of that number; `Duration` would count in 128 bits, millions of times.
+    func after(nanoseconds: Int64, at node: Int?, _ body: @escaping () -> Void) {
+        heap.plan(Happening(node: node, body: body), at: MonotonicInstant(nanoseconds: now.nanoseconds + nanoseconds))
+    }
 
     /// Runs until nothing is left to happen, or until the limit.
     func run(secondsMax: Double) {
@@ -77,7 +91,7 @@ final class BuildWorld {
         let end = MonotonicInstant.zero + .seconds(secondsMax)
         while let (at, happening) = heap.next(), at < end {
             now = at
-            happening()
+            if happening.node.map({ nodes[$0].isUp }) ?? true { happening.body() }
         }
         audit.conclude()
         heap = EventHeap()
@@ -138,7 +152,7 @@ final class BuildWorld {
             node.disturb(for: .zero)
             network.breakStreams { $0.opener === node || $0.server === node }
         case .fill: node.store.capacity = Self.filledBytes
-        case .slow: node.slowness = 10
+        case .slow: (node.slowness, hasSlowLinks) = (10, true)
         case .refuse, .deaf:
             node.disturb(for: nil)
             if fault == .refuse { node.refusesSteps = true } else { node.claims.isDeaf = true }

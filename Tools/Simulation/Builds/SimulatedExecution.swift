@@ -57,6 +57,7 @@ final class SimulatedRun {
     unowned let node: SimulatedNode
     /// The execution that began it.
     let first: SimulatedExecution
+    let key: CacheKey
     let since: MonotonicInstant
     /// Executions on this node that came later and were granted the key too.
     var joiners: [SimulatedExecution] = []
@@ -65,6 +66,8 @@ final class SimulatedRun {
     var claims: [SimulatedClaim]?
     /// All nodes that were asked for its key.
     var arbiters: [PeerID] = []
+    /// The first choice among the nodes that its node sees; nil when that has to be found anew.
+    var arbiter: PeerID?
     var phase = Phase.fetching
     /// Steps that got a slot while it waited: of builds that their homes take for small, and of others.
     var passers = (small: 0, others: 0)
@@ -75,10 +78,9 @@ final class SimulatedRun {
         self.number = number
         self.node = node
         self.first = first
+        key = first.assignment.key
         since = node.world.now
     }
 
     var isOfSmallBuild: Bool { first.cost.isOfSmallBuild }
-
-    var key: CacheKey { first.assignment.key }
 }

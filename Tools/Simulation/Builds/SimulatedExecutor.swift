@@ -12,8 +12,10 @@ final class SimulatedExecutor {
 
     private unowned let node: SimulatedNode
     private(set) var runs: [SimulatedRun] = []
+    /// The runs that others can join.
+    private var claimed: [CacheKey: SimulatedRun] = [:]
     /// The outlook of each step that fetches its inputs.
-    private(set) var arriving: [StepOutlook?] = []
+    private(set) var arriving: [StepOutlook?] = [] { didSet { node.arrivingCount = arriving.count } }
     /// When the last step came, or got its claim.
     private(set) var begunAt = MonotonicInstant.zero
     /// Executions whose homes have no answer yet.
@@ -36,7 +38,7 @@ final class SimulatedExecutor {
     /// Its home wants it no more, or is lost.
     func withdraw(_ execution: SimulatedExecution, isLost: Bool) {
         execution.answer = nil
-        open.removeAll { $0 === execution }
+        if let place = open.firstIndex(where: { $0 === execution }) { open.remove(at: place) }
         execution.claim?.end()
         execution.claim = nil
         leave(execution, isLost: isLost)
@@ -92,7 +94,7 @@ final class SimulatedExecutor {
 
     // MARK: Audience
 
-    private func run(of key: CacheKey) -> SimulatedRun? { runs.first { $0.claims != nil && $0.key == key } }
+    private func run(of key: CacheKey) -> SimulatedRun? { claimed[key] }
 
     private func seat(_ execution: SimulatedExecution, at run: SimulatedRun) {
         execution.seat = run.audience.join().map { (run, $0) }
@@ -122,7 +124,10 @@ final class SimulatedExecutor {
     func tellArbiters() {
         for run in runs {
             var search = ClaimSearch(key: run.key, claimant: node.id)
-            guard let claims = run.claims, case .ask(let arbiter) = search.handle(.begun(members: node.peers)),
+            if run.arbiter == nil, case .ask(let first) = search.handle(.begun(members: node.peers)) {
+                run.arbiter = first
+            }
+            guard let claims = run.claims, let arbiter = run.arbiter,
                 !claims.contains(where: { $0.asked.contains(arbiter) })
             else { continue }
             keep(SimulatedClaim(run.key, from: node), for: run)
@@ -131,6 +136,7 @@ final class SimulatedExecutor {
 
     private func keep(_ claim: SimulatedClaim, for run: SimulatedRun) {
         run.claims = (run.claims ?? []) + [claim]
+        claimed[run.key] = run
         run.arbiters += claim.asked
         claim.reply = { [self] reply in
             switch reply {
@@ -207,7 +213,8 @@ final class SimulatedExecutor {
         guard phase != .over else { return }
         run.phase = .over
         if case .queued(let since) = phase { world.outcome.waitSeconds += (world.now - since).inSeconds }
-        runs.removeAll { $0 === run }
+        if let place = runs.firstIndex(where: { $0 === run }) { runs.remove(at: place) }
+        if run.claims != nil { claimed[run.key] = nil }
         if let outcome { answer(run.first, outcome) }
         for joiner in run.joiners {
             if let record = outcome?.record { answer(joiner, .merged(record)) }

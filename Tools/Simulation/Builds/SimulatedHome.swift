@@ -159,8 +159,8 @@ final class SimulatedHome {
         switch search.handle(event) {
         case .ask(let peers):
             world.network.ask(peers, for: node, within: HaveExchange.answerLimit) {
-                peer -> (PeerID, RecordSearch.Answer) in
-                let load = peer.slots.current
+                peer -> (PeerID, RecordSearch.Answer)? in
+                let load = peer.load
                 return (peer.id, peer.store.promise(key) == nil ? .denied : .held(load: load.running + load.queued))
             } then: { came in
                 let answers = Dictionary(came + peers.map { ($0, .silent) }) { first, _ in first }
@@ -243,7 +243,8 @@ final class SimulatedHome {
 
     private func place(_ request: PlacementRequest, then: @escaping (PeerID?) -> Void) {
         guard world.settings.placement == .scored else {
-            let nodes = (node.peers + [node.id]).filter { !request.assignment.excluded.contains($0) }
+            var nodes = node.peers + [node.id]
+            for failed in request.assignment.excluded { nodes.removeAll { $0 == failed } }
             if let begun = request.assignment.node, nodes.contains(begun) { return then(begun) }
             return then(nodes.isEmpty ? nil : nodes[world.random.below(nodes.count)])
         }

@@ -15,6 +15,12 @@ final class SimulatedNode {
     let claims = SimulatedClaims()
     private(set) lazy var store = SimulatedStore(self)
 
+    /// Its parts keep these up to date here: peers ask for them millions of times.
+    var load = (running: 0, queued: 0)
+    var arrivingCount = 0
+    /// From then on a step in its queue goes to any free slot.
+    var seeksSlotsFrom = MonotonicInstant(nanoseconds: .max)
+
     var isUp = true
     /// Nodes reach each other when this is equal.
     var side = 0
@@ -40,8 +46,7 @@ final class SimulatedNode {
 
     /// As it would describe itself in gossip.
     var described: KnownNode {
-        let load = slots.current
-        return KnownNode(
+        KnownNode(
             peer: id, standing: drain != nil ? .draining : refusesSteps ? .unable : .well, slots: world.settings.slots,
             running: load.running,
             queued: load.queued)
@@ -51,7 +56,7 @@ final class SimulatedNode {
 
     /// Has something happen later, if the node is still there.
     func after(_ delay: Duration, _ happening: @escaping () -> Void) {
-        world.after(delay) { if self.isUp { happening() } }
+        world.after(nanoseconds: delay.nanoseconds, at: number, happening)
     }
 
     /// Notes a fault that lasts so long; nil is for ever.
@@ -68,9 +73,11 @@ final class SimulatedNode {
             if reaches(other), !isKnown {
                 peers.insert(other.id, at: place)
                 known.insert(other.described, at: place)
+                for run in executor.runs { run.arbiter = nil }
             } else if !reaches(other), isKnown {
                 peers.remove(at: place)
                 known.remove(at: place)
+                for run in executor.runs where run.arbiter == other.id { run.arbiter = nil }
                 claims.arbiter.nodeLost(other.id)
                 home.tell(.nodeLost(other.id))
             }
@@ -98,19 +105,21 @@ final class SimulatedNode {
     func offers(
         _ question: PlacementQuestion, isWaiting: Bool, within limit: Duration, then: @escaping ([Candidate]) -> Void
     ) {
-        world.network.ask((question.asksHome ? [id] : []) + question.peers, for: self, within: limit) {
-            $0 === self || $0.drain == nil ? $0.offer(question, isWaiting: isWaiting && $0 === self) : nil
-        } then: {
-            then($0.compactMap { $0 })
-        }
+        let asked = question.asksHome ? [id] + question.peers : question.peers
+        world.network.ask(
+            asked, for: self, within: limit,
+            { [world] other in
+                guard other === self || other.drain == nil else { return nil }
+                return other.offer(question, isWaiting: isWaiting && other === self, at: world.now)
+            },
+            then: then)
     }
 
-    private func offer(_ question: PlacementQuestion, isWaiting: Bool) -> Candidate {
-        let slots = slots
-        let load = Candidate.load(slots.current, arriving: executor.arriving.count, slots: slotCount)
+    private func offer(_ question: PlacementQuestion, isWaiting: Bool, at now: MonotonicInstant) -> Candidate {
+        let load = Candidate.load(load, arriving: arrivingCount, slots: slotCount)
         var offer = Candidate(
             peer: id, slots: slotCount, running: load.running, queued: load.queued, bytesToPull: 0,
-            seeksSlots: slots.seeksSlots)
+            seeksSlots: seeksSlotsFrom <= now)
         if !question.layers.isEmpty {
             offer.bytesToPull = store.missingBytes(of: question.layers)
             offer.holdsPrimaryInput =

@@ -11,9 +11,6 @@ final class SimulatedSlots {
     /// The oldest first.
     private(set) var waiting: [SimulatedRun] = []
     private var movable: [QueueRelief.Step] = []
-    private(set) var current = (running: 0, queued: 0)
-    /// A step that goes anywhere does so until it leaves the queue; peers ask for that millions of times.
-    private var wasSeeking = false
     private var isScouting = false
     private var wakeAt: MonotonicInstant?
     /// The steps that run, with the work that each had left at `countedAt`.
@@ -28,11 +25,6 @@ final class SimulatedSlots {
         let slots = node.world.settings.slots
         queue = SlotQueue(slots: slots, spareSlots: SlotQueue.spareSlots(beside: slots), waitingMax: .max)
         relief = QueueRelief(node: node.id)
-    }
-
-    var seeksSlots: Bool {
-        if !wasSeeking { wasSeeking = movable.contains { [now = world.now] in $0.goesAnywhere(at: now) } }
-        return wasSeeking
     }
 
     func wouldLend(to step: SlotRequest) -> Bool { queue.wouldLend(to: step, at: world.now) }
@@ -50,6 +42,7 @@ final class SimulatedSlots {
                 QueueRelief.Step(
                     number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned,
                     outlook: execution.outlook))
+            node.seeksSlotsFrom = min(node.seeksSlotsFrom, movable[movable.count - 1].goesAnywhereFrom)
         }
         decide(
             .requested(
@@ -84,14 +77,15 @@ final class SimulatedSlots {
 
     private func take(_ number: Int) -> SimulatedRun? {
         guard let index = waiting.firstIndex(where: { $0.number == number }) else { return nil }
-        movable.removeAll { $0.number == number }
-        wasSeeking = false
+        if let place = movable.firstIndex(where: { $0.number == number }) { movable.remove(at: place) }
+        let first = movable.indices.lazy.map { self.movable[$0].goesAnywhereFrom }.min()
+        node.seeksSlotsFrom = first ?? MonotonicInstant(nanoseconds: .max)
         return waiting.remove(at: index)
     }
 
     private func decide(_ event: SlotQueue.Event) {
         let effects = queue.handle(event, at: world.now)
-        current = (queue.runningCount, queue.waitingCount)
+        node.load = (queue.runningCount, queue.waitingCount)
         for case .grant(let number, _) in effects {
             guard let run = take(number) else { continue }
             world.audit.note(run, passes: waiting)

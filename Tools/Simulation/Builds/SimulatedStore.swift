@@ -70,7 +70,7 @@ final class SimulatedStore {
     func confirm(_ key: CacheKey, at holder: PeerID, then: @escaping (FoundRecord?) -> Void) {
         let asked = holder == node.id || node.peers.contains(holder) ? [holder] : []
         world.network.ask(
-            asked, for: node, within: .seconds(5), { $0.store.promise(key) }, then: { then($0.first ?? nil) })
+            asked, for: node, within: .seconds(5), { $0.store.promise(key) }, then: { then($0.first) })
     }
 
     func add(_ record: FoundRecord, as keys: [CacheKey]) {

@@ -49,16 +49,16 @@ package struct EventHeap<Happening> {
     }
 
     private mutating func sink() {
-        var parent = 0
-        while true {
-            var least = parent
-            for child in [2 * parent + 1, 2 * parent + 2]
-            where child < items.count && items[child].isBefore(items[least]) {
-                least = child
+        items.withUnsafeMutableBufferPointer { items in
+            let item = items[0]
+            var (parent, child) = (0, 1)
+            while child < items.count {
+                if child + 1 < items.count, items[child + 1].isBefore(items[child]) { child += 1 }
+                guard items[child].isBefore(item) else { break }
+                items[parent] = items[child]
+                (parent, child) = (child, 2 * child + 1)
             }
-            guard least != parent else { return }
-            items.swapAt(parent, least)
-            parent = least
+            items[parent] = item
         }
     }
 }

@@ -1,0 +1,40 @@
+/// The priorities and outlooks of the steps in a `SlotQueue`, the longest step first.
+///
+/// Peers ask a busy node for its wait several times a second: these are plain numbers, which need no sorting then.
+struct WaitingOutlooks: Sendable {
+    struct Step: Sendable {
+        var ticket: SlotQueue.Ticket
+        var priority: BuildPriority
+        var outlook: StepOutlook?
+    }
+
+    private(set) var steps: [Step] = []
+
+    mutating func add(_ ticket: SlotQueue.Ticket, _ request: SlotRequest) {
+        let seconds = Self.seconds(request.outlook)
+        let place = steps.lastIndex { Self.seconds($0.outlook) >= seconds }.map { $0 + 1 } ?? 0
+        steps.insert(Step(ticket: ticket, priority: request.priority, outlook: request.outlook), at: place)
+    }
+
+    mutating func remove(_ ticket: SlotQueue.Ticket) {
+        if let place = steps.firstIndex(where: { $0.ticket == ticket }) { steps.remove(at: place) }
+    }
+
+    /// The seconds until `step` has one of the slots that are busy for `rests` more seconds, the shortest first.
+    ///
+    /// All steps that are as urgent go before it, also the `arriving` ones. `isWaiting`: it is one of these steps.
+    func wait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool, rests: [Double]) -> Double {
+        var (rests, own) = (rests, isWaiting ? step : nil)
+        func seat(_ other: StepOutlook?) {
+            guard other?.urgency ?? .infinity >= step.urgency else { return }
+            guard own == nil || other != own else { return own = nil }
+            rests[0] += Self.seconds(other)
+            for place in 1..<rests.count where rests[place] < rests[place - 1] { rests.swapAt(place, place - 1) }
+        }
+        for other in steps { seat(other.outlook) }
+        for other in arriving { seat(other) }
+        return rests[0]
+    }
+
+    private static func seconds(_ outlook: StepOutlook?) -> Double { outlook?.seconds ?? Placement.runSecondsDefault }
+}
