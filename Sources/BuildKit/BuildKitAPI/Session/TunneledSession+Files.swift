@@ -4,6 +4,7 @@ internal import FoundationEssentials
 internal import GRPCCore
 internal import Ports
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Files that come from the client and files that go to it.
 extension TunneledSession {
