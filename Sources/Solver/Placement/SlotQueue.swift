@@ -254,8 +254,9 @@ package struct SlotQueue: Sendable {
         let lenders = hasFreeSlot ? nil : self.lenders(at: now)
         // A long queue is looked at each second, and as a rule no step in it may have a spare slot.
         if let lenders,
-            !outlooks.steps.contains(where: { step in lenders.contains { $0.mayYield(to: step.priority, step.outlook) }
-                })
+            !outlooks.steps.contains(where: { step in
+                lenders.contains { $0.mayYield(to: step.priority, step.outlook) }
+            })
         {
             return []
         }
