@@ -9,8 +9,10 @@ package import OCI
 /// from content, and only what misses both is run. Vertices that are equal by digest are one vertex, whoever asked.
 /// A decision is a value: `handle` takes an event and returns effects in the order in which they must happen.
 package struct Solver: Sendable {
-    /// Executors that a vertex may lose before its build fails: more than this and the step itself kills nodes.
-    package static let executorsLostMax = 3
+    /// A vertex that loses so many executors fails its build: the step itself kills nodes.
+    ///
+    /// Three happen by chance: where 25 of 500 nodes died under long queues, one of 50,000 simulated builds met them.
+    package static let executorsLostMax = 4
     /// Times that a vertex may lose its result to holders that do not give it.
     package static let resultsLostMax = 5
     /// Times that a lost result is sought among the others that may have it; then it is made anew, whoever says so.
