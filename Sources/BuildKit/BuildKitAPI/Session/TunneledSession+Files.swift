@@ -4,6 +4,7 @@ internal import FoundationEssentials
 internal import GRPCCore
 internal import Ports
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Files that come from the client and files that go to it.
 extension TunneledSession {
@@ -14,8 +15,9 @@ extension TunneledSession {
         _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> DirectoryChanges {
         guard serves(Self.diffCopy) else { throw SessionError.notServed(method: Self.diffCopy) }
+        let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .doubtedMetadata : .checkedMetadata
         let receiver = DirectoryReceiver(
-            root: directory, comparison: request.comparison == .none ? .none : .checkedMetadata,
+            root: directory, comparison: request.comparison == .none ? .none : comparison,
             wanted: request.wholePatterns)
         do {
             // The client says FIN last; what becomes of the stream after that does not matter.
@@ -24,7 +26,7 @@ extension TunneledSession {
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, on: self,
                     metadata: SyncMetadata.of(request), needsStatus: false
                 ) { call in
-                    let packets = call.answers.map { packet in
+                    let packets = call.answers.batched.map { packet in
                         heard()
                         return packet
                     }
