@@ -8,7 +8,7 @@ internal import Worker
 
 @Suite(.serialized) struct FileOperationsTests {
     /// A store without containers.
-    private struct Files {
+    struct Files {
         let root: String
         let snapshots: SnapshotStore
 
@@ -58,7 +58,7 @@ internal import Worker
         }
     }
 
-    private static func copy(
+    static func copy(
         _ source: String, _ target: String, _ change: (inout Pb_FileActionCopy) -> Void = { _ in }
     ) -> Pb_FileAction {
         made(Pb_FileAction()) {
@@ -124,21 +124,6 @@ internal import Worker
         // Parents that a copy makes are from now, unless the op gives a time: then equal ops give equal bytes.
         let fixed = Self.copy("/d", "/new/d") { $0.timestamp = 1_000_000_000 }
         #expect(try await files.run([fixed], [.scratch, input]) == files.run([fixed], [.scratch, input]))
-    }
-
-    /// GNU gzip 1.12 refuses a file with a second link; BuildKit v0.33 gives a copied file one.
-    @Test func `Many files of a client's directory are copied whole, and each copy has one link`() async throws {
-        let files = try Files()
-        defer { files.close() }
-        let made = try files.tree("for n in $(seq 300); do seq $n 9000 > f$n; done; ln f1 f300b")
-        let source = files.snapshots.contentPath(of: made.layers[0].id)
-        let context = LayerChain([try files.snapshots.importDirectory(source).layer])
-        let copied = try await files.run([Self.copy("/", "/") { $0.dirCopyContents = true }], [.scratch, context])
-        #expect(try files.look(copied, "cat f* | md5sum") == files.look(made, "cat f* | md5sum"))
-        let plain = try files.tree("mkdir d; echo text > d/f")
-        let inner = try files.snapshots.importDirectory(files.snapshots.contentPath(of: plain.layers[0].id) + "/d")
-        let one = try await files.run([Self.copy("/f", "/")], [.scratch, LayerChain([inner.layer])])
-        #expect(try files.look(one, "stat -c %h f") == "1\n")
     }
 
     @Test func `What a change of owner clears is there after every way of writing files`() async throws {
