@@ -64,7 +64,8 @@ internal import Transfer
         #expect(output("cat \(store.snapshots.contentPath(of: first.layer.id))/f2") == "2\n")
         #expect(output("cat \(store.snapshots.contentPath(of: changed.layer.id))/f2") == "new\n")
         let some = try store.snapshots.importDirectory(context, including: { path, _ in path != Array("sub".utf8) })
-        #expect(try store.snapshots.manifest(of: some.layer.id).entries.count == 6)
+        // The root is one of them.
+        #expect(try store.snapshots.manifest(of: some.layer.id).entries.count == 7)
         #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(context + "/none") }
     }
 
