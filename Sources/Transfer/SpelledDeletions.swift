@@ -34,7 +34,7 @@ package enum SpelledDeletions {
 
 extension MergedTree {
     /// What is at a path of raw components; no link is followed.
-    func node(at path: [UInt8]) -> Node? {
+    package func node(at path: [UInt8]) -> Node? {
         var node = root
         for name in path.split(separator: UInt8(ascii: "/")) {
             guard let child = node.child(name) else { return nil }

@@ -32,10 +32,11 @@ internal import Testing
         return tree
     }
 
-    @Test func `a torture tree arrives equal, and a second sync asks for nothing`() async throws {
+    @Test(arguments: [false, true])
+    func `a torture tree arrives equal, and a second sync asks for nothing`(isPrivate: Bool) async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         let sender = DirectorySender(root: source.path)
-        let first = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
+        let first = try await Exchange.run(sender, DirectoryReceiver(root: target.path, isPrivate: isPrivate))
         #expect(try target.listing() == source.listing())
         #expect(first.outcome.bytes > 100_000)
         let order = first.listed.filter { $0.hasPrefix("a") }
@@ -62,6 +63,41 @@ internal import Testing
         let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(try target.listing() == source.listing())
         #expect(exchange.backward.count(of: .packetReq) == 2)
+    }
+
+    @Test func `a file that a killed process left half written is replaced, and its other name keeps it`() async throws
+    {
+        let (source, target, layer) = (try TestTree(), try TestTree(), try TestTree())
+        try source.file("a", "whole")
+        try target.file("a", "wh\0\0\0", mode: 0o600)
+        link(target.path + "/a", layer.path + "/a")
+        _ = try await Exchange.run(
+            DirectorySender(root: source.path), DirectoryReceiver(root: target.path, isPrivate: true))
+        #expect(target.text("a") == "whole" && layer.text("a") == "wh\0\0\0")
+    }
+
+    /// fsutil's sender reads no requests while nobody reads its answers.
+    @Test func `a list that runs far ahead of the content leaves at most 4,096 requests open`() async throws {
+        let (target, forward, backward) = (try TestTree(), PacketWire(), PacketWire())
+        let count: UInt32 = 4_200
+        for id in 0..<count { forward.send(.entry("f\(10_000 + id)")) }
+        forward.send(Fsutil_Types_Packet())
+        for id in 0..<count { forward.send(.of(.packetData, id: id)) }
+        forward.end()
+        var (asked, ended, openMax) = (0, 0, 0)
+        let (packets, noteEnd) = (forward.packets, PacketWire())
+        _ = try await DirectoryReceiver(root: target.path, isPrivate: true).run(
+            packets: packets.map { packet in
+                if packet.type == .packetData { noteEnd.send(packet) }
+                return packet
+            }
+        ) { packet in
+            backward.send(packet)
+            guard packet.type == .packetReq else { return }
+            (asked, ended) = (asked + 1, noteEnd.sent.count)
+            openMax = max(openMax, asked - ended)
+        }
+        #expect(openMax == 4_096 && asked == count && backward.count(of: .packetFin) == 1)
     }
 
     /// The paths in a list that a receiver noted.

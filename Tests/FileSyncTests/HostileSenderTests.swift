@@ -50,14 +50,16 @@ internal import Testing
         #expect(!left.contains { $0.hasPrefix(".peerbuild-") })
     }
 
-    @Test func `a sender that goes away leaves no half file`() async throws {
+    @Test(arguments: [false, true]) func `a sender that goes away leaves no half file`(isPrivate: Bool) async throws {
         let (target, forward) = (try TestTree(), PacketWire())
         for packet: Fsutil_Types_Packet in [.entry("a", size: 10), .of(.packetData, id: 0, "half")] {
             forward.send(packet)
         }
         forward.end()
         await #expect(throws: FileSyncError.endedEarly) {
-            _ = try await DirectoryReceiver(root: target.path).run(packets: forward.packets) { _ in }
+            _ = try await DirectoryReceiver(root: target.path, isPrivate: isPrivate).run(packets: forward.packets) {
+                _ in
+            }
         }
         #expect(try target.listing() == [])
     }

@@ -30,6 +30,26 @@ struct CallTests {
     }
 
     @Test
+    func `a bulk call receives several windows of messages in order, and then their end or status`() async throws {
+        try await EchoServer.run { server, _ in
+            try await server.withBulkCall(.many) { call in
+                let asked = (0..<10_000).map { UInt8($0 % 251) }
+                await call.send([Array(asked[..<1]), Array(asked[1...])])
+                var answers: [UInt8?] = []
+                while answers.count < asked.count, let batch = try await call.receive() { answers += batch.map(\.last) }
+                #expect(answers == asked)
+                await call.finish()
+                #expect(try await call.receive() == nil)
+            }
+            try await server.withBulkCall(.fail) { call in
+                await call.send([[1]])
+                let error = await #expect(throws: RPCError.self) { try await call.receive() }
+                #expect(error?.message == "100 % of »nothing«\n")
+            }
+        }
+    }
+
+    @Test
     func `calls run side by side on one connection`() async throws {
         try await EchoServer.run { server, _ in
             try await server.withClient { client in

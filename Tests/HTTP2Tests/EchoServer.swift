@@ -138,6 +138,14 @@ struct EchoServer: Sendable {
         return descriptor
     }
 
+    func withBulkCall(_ method: MethodDescriptor, _ body: (BulkCall) async throws -> Void) async throws {
+        let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketWatch())
+        let transport = HTTP2ClientTransport(socket, tls: nil, authority: "localhost")
+        try await withGRPCClient(transport: transport) { _ in
+            try await transport.withBulkCall(method, metadata: [:], body)
+        }
+    }
+
     func withClient<Value: Sendable>(
         _ body: (GRPCClient<HTTP2ClientTransport>) async throws -> Value
     ) async throws -> Value {

@@ -94,7 +94,7 @@ final class DiskJournal: Sendable {
         if status.st_mode & S_IFMT == S_IFDIR { state.listed[status.st_ino] = Set(entries(of: path)) }
     }
 
-    private static func path(of descriptor: Int32) -> String {
+    static func path(of descriptor: Int32) -> String {
         String(decoding: link("/proc/self/fd/\(descriptor)"), as: UTF8.self)
     }
 

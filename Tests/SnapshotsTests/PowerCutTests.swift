@@ -4,6 +4,7 @@ internal import ContentStore
 internal import Files
 internal import Glibc
 internal import OCI
+internal import Synchronization
 internal import Testing
 internal import Transfer
 
@@ -41,6 +42,25 @@ internal import Transfer
         _ = try store.snapshots.emptyLayer()
         #expect(journal.renames == 3)
         #expect(journal.faults == [] && journal.unsafeNames == [])
+    }
+
+    /// syncfs(2) reports a failure once to each descriptor that was open at the time, since Linux 5.8.
+    @Test func `a commit hears of a failed write-back although another caller has heard of it first`() throws {
+        let opened = Mutex<Set<Int32>>([])
+        var disk = DiskCalls.system
+        disk.syncFileSystem = { descriptor in
+            guard opened.withLock({ $0.remove(descriptor) }) != nil else { return 0 }
+            errno = EIO
+            return -1
+        }
+        let store = try TestStore(disk: disk)
+        let work = try store.snapshots.prepare(over: .scratch)
+        shell("cd \(work.path); \(Self.many)")
+        // The failure happens now. Other tests open and close descriptors meanwhile, but none of this store.
+        let root = store.snapshots.root
+        opened.withLock { $0 = Set((0..<4_096).filter { DiskJournal.path(of: $0) == root }) }
+        #expect(throws: SnapshotError.self) { try store.snapshots.commit(work) }
+        #expect(try store.snapshots.list().isEmpty)
     }
 
     @Test func `a small layer from a peer is on the disk before it has a name`() async throws {

@@ -34,16 +34,22 @@ extension DirectoryHandle {
 
     /// Gives an entry that the caller made or checked the owner and all that `entry` says of it.
     ///
-    /// A change of owner clears set-uid bits and capabilities, so it comes first; the time comes last.
+    /// A change of owner clears set-uid bits and capabilities, so it comes first; the time comes last. A file that is
+    /// `open` is not looked up again.
     func setMetadata(
-        _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t)
+        _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil
     ) throws(FileSyncError) {
         let mode = GoFileMode.toStat(entry.mode)
+        var times = [timespec(tv_sec: 0, tv_nsec: timespec.keep), timespec(nanoseconds: entry.modTime)]
+        if let open, entry.xattrs.isEmpty {
+            try check(fchown(open.descriptor, owner.uid, owner.gid), "chown", name)
+            try check(fchmod(open.descriptor, mode & 0o7777), "chmod", name)
+            return try check(futimens(open.descriptor, &times), "utimensat", name)
+        }
         try check(fchownat(descriptor, name, owner.uid, owner.gid, AT_SYMLINK_NOFOLLOW), "chown", name)
         // Links have no mode of their own.
         if mode & S_IFMT != S_IFLNK { try setMode(name, mode) }
         setExtendedAttributes(name, entry.xattrs.mapValues { Array($0) })
-        var times = [timespec(tv_sec: 0, tv_nsec: timespec.keep), timespec(nanoseconds: entry.modTime)]
         try check(utimensat(descriptor, name, &times, AT_SYMLINK_NOFOLLOW), "utimensat", name)
     }
 

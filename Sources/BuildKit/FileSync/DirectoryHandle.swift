@@ -101,7 +101,7 @@ struct OpenFile: Sendable {
         }
     }
 
-    func write(_ bytes: some Collection<UInt8>) throws(FileSyncError) {
+    func write(_ bytes: UnsafeRawBufferPointer) throws(FileSyncError) {
         do throws(SystemError) { try file.writeAll(bytes, name: path) } catch { throw FileSyncError(error) }
     }
 }

@@ -47,6 +47,7 @@ package struct DirectoryReceiver: Sendable {
     private let root: String
     private let comparison: Comparison
     private let isMerging: Bool
+    private let isPrivate: Bool
     private let ownership: Ownership
     private let wanted: [String]?
 
@@ -54,14 +55,16 @@ package struct DirectoryReceiver: Sendable {
     ///
     /// `merging` keeps what is here and not in the list, and asks for every file, as exporter `local` does.
     /// With patterns in `wanted` only what they match is made; the whole list is then in the file `.fsutil-metadata`.
+    /// Nobody reads a root that `isPrivate` until a run has succeeded, so new files are written under their own names.
     package init(
         root: String, comparison: Comparison = .metadata, merging: Bool = false, ownership: Ownership = .asSent,
-        wanted: [String]? = nil
+        wanted: [String]? = nil, isPrivate: Bool = false
     ) {
         self.root = root
         self.wanted = wanted
         self.comparison = comparison
         isMerging = merging
+        self.isPrivate = isPrivate
         self.ownership = ownership
     }
 
@@ -88,7 +91,7 @@ package struct DirectoryReceiver: Sendable {
         let tree = ReceivedTree(
             root: try DirectoryHandle.openRoot(root), comparesMetadata: comparison != .none && !isMerging,
             check: isChecking ? SpotCheck(isKeyless: comparison == .doubtedMetadata) : nil, isMerging: isMerging,
-            ownership: ownership)
+            isPrivate: isPrivate, ownership: ownership)
         defer { tree.removeUnfinished() }
         var list = try wanted.map { try PartialList(wanting: $0) }
         var iterator = packets.makeAsyncIterator()
@@ -98,12 +101,10 @@ package struct DirectoryReceiver: Sendable {
             switch packet.type {
             case .packetStat where packet.hasStat:
                 let id = try tree.nextID()
-                for entry in try list?.take(packet.stat) ?? [packet.stat] where try tree.add(entry, id) {
-                    try await send(.request(id))
-                }
+                for entry in try list?.take(packet.stat) ?? [packet.stat] { try tree.add(entry, id) }
             case .packetStat: try tree.endList()
             case .packetData:
-                try tree.receive(Array(packet.data), for: packet.id)
+                try packet.data.withUnsafeBytes { try tree.receive($0, for: packet.id) }
                 if tree.outcome.bytes >= reported + Self.progressBytes || reported == 0 {
                     reported = tree.outcome.bytes
                     progress(reported)
@@ -112,7 +113,7 @@ package struct DirectoryReceiver: Sendable {
             case .packetFin where isFinished: return tree.outcome
             default: throw FileSyncError.violation("a sender sent packet type \(packet.type.rawValue) too early")
             }
-            while let id = try tree.nextProbe() { try await send(.request(id)) }
+            while let id = try tree.nextRequest() { try await send(.request(id)) }
             if tree.isComplete, !isFinished {
                 if tree.outcome.bytes > reported { progress(tree.outcome.bytes) }
                 try tree.finish()

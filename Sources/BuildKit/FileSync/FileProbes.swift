@@ -24,11 +24,11 @@ struct FileProbes {
     }
 
     /// Takes a piece of a file's content, the empty one at its end; false when the file is none of these.
-    mutating func receive(_ piece: [UInt8], for id: UInt32) throws(FileSyncError) -> Bool {
+    mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(FileSyncError) -> Bool {
         guard let file = asked[id] else { return false }
         if piece.isEmpty { asked[id] = nil }
         // At the end, one more byte shows whether the file here is longer.
-        if try file.read(upTo: max(1, piece.count)) != piece {
+        if try file.read(upTo: max(1, piece.count)) != Array(piece) {
             hasFailed = true
             waiting = []
         }

@@ -14,11 +14,19 @@ final class ReceivedTree {
         let path: String
         /// Names that were here before and have not been listed; removed when the list leaves the directory.
         var unlisted: Set<[UInt8]>
+        /// This sync has made the directory, and it holds only entries that were listed.
+        var isNew = false
+    }
+
+    private struct Awaited {
+        let entry: Fsutil_Types_Stat
+        /// Nothing has the name, and nobody looks at the tree before a sync has ended: no temporary name is needed.
+        let isWrittenInPlace: Bool
     }
 
     private struct Arriving {
         let directory: DirectoryHandle
-        let temporaryName: String
+        let name: String
         let file: OpenFile
     }
 
@@ -31,12 +39,14 @@ final class ReceivedTree {
     private let root: DirectoryHandle
     private let comparesMetadata: Bool
     private let isMerging: Bool
+    private let isPrivate: Bool
     private let ownership: DirectoryReceiver.Ownership
     private var frames: [Frame] = []
     private var parent: DirectoryHandle
     private var lastPath = ""
     private var isListed = false
-    private var awaited: [UInt32: Fsutil_Types_Stat] = [:]
+    private var awaited: [UInt32: Awaited] = [:]
+    private var window = RequestWindow()
     private var arriving: [UInt32: Arriving] = [:]
     private var links: [Fsutil_Types_Stat] = []
     private var directories: [Fsutil_Types_Stat] = []
@@ -50,7 +60,7 @@ final class ReceivedTree {
     private var receiving: DirectoryHandle
 
     init(
-        root: DirectoryHandle, comparesMetadata: Bool, check: SpotCheck?, isMerging: Bool,
+        root: DirectoryHandle, comparesMetadata: Bool, check: SpotCheck?, isMerging: Bool, isPrivate: Bool,
         ownership: DirectoryReceiver.Ownership
     ) {
         self.check = check
@@ -58,6 +68,7 @@ final class ReceivedTree {
         self.root = root
         self.comparesMetadata = comparesMetadata
         self.isMerging = isMerging
+        self.isPrivate = isPrivate
         self.ownership = ownership
         parent = root
     }
@@ -65,8 +76,8 @@ final class ReceivedTree {
     /// Whether the list is complete and all that was asked for has arrived.
     var isComplete: Bool { isListed && awaited.isEmpty && probes?.isComplete != false }
 
-    /// The number of a file that looks unchanged and is to be asked for now.
-    func nextProbe() throws -> UInt32? { try probes?.next() }
+    /// The number of a file that is to be asked for now: one that is wanted, or one that only looks unchanged.
+    func nextRequest() throws -> UInt32? { try window.next() ?? probes?.next() }
 
     /// The number of the next entry of the list, by which its content is asked for.
     func nextID() throws -> UInt32 {
@@ -78,8 +89,8 @@ final class ReceivedTree {
         return UInt32(outcome.listed)
     }
 
-    /// Makes the next entry; returns whether its content is wanted.
-    func add(_ entry: Fsutil_Types_Stat, _ id: UInt32) throws -> Bool {
+    /// Makes the next entry, or notes that its content is wanted.
+    func add(_ entry: Fsutil_Types_Stat, _ id: UInt32) throws {
         if frames.isEmpty { frames.append(Frame(path: "", unlisted: try unlisted(in: root))) }
         let (directory, name) = try enterParent(of: entry)
         lastPath = entry.path
@@ -88,11 +99,10 @@ final class ReceivedTree {
         switch mode & S_IFMT {
         case S_IFDIR: try addDirectory(entry, name, in: directory)
         case S_IFREG where !entry.linkname.isEmpty: links.append(entry)
-        case S_IFREG: return try addFile(entry, id, name, in: directory)
+        case S_IFREG: try addFile(entry, id, name, in: directory)
         case S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO: try addSpecial(entry, name, in: directory)
         default: throw FileSyncError.violation("\(entry.path) has mode \(entry.mode), which is no kind of file")
         }
-        return false
     }
 
     /// Checks path and order, leaves the directories that are done and opens the entry's parent.
@@ -138,27 +148,27 @@ final class ReceivedTree {
             try directory.setMode(name, found.st_mode | 0o700)
         }
         let opened = try directory.openDirectory(name)
-        frames.append(Frame(path: entry.path, unlisted: isNew ? [] : try unlisted(in: opened)))
+        frames.append(Frame(path: entry.path, unlisted: isNew ? [] : try unlisted(in: opened), isNew: isNew))
         parent = opened
         directories.append(entry)
     }
 
     private func addFile(
         _ entry: Fsutil_Types_Stat, _ id: UInt32, _ name: String, in directory: DirectoryHandle
-    ) throws -> Bool {
+    ) throws {
         guard entry.size >= 0 else { throw FileSyncError.violation("\(entry.path) has \(entry.size) bytes") }
         if isMerging { linkTargets.insert(entry.path) }
-        let found = try directory.stat(name)
+        let found = frames.last?.isNew == true && !isMerging ? nil : try directory.stat(name)
         // A second name of a file that is listed as two files must become a file of its own.
         if let found, isFirstName(of: found), isUnchanged(entry, found) {
             check?.noteUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
-            return false
+            return
         }
         check?.noteChanged()
         if let found, found.st_mode.isDirectory { try directory.removeTree(Array(name.utf8)) }
-        awaited[id] = entry
+        awaited[id] = Awaited(entry: entry, isWrittenInPlace: found == nil && isPrivate)
+        window.want(id)
         outcome.entries += 1
-        return true
     }
 
     private func isFirstName(of file: Glibc.stat) -> Bool {
@@ -203,33 +213,35 @@ final class ReceivedTree {
     // MARK: Content
 
     /// Takes a piece of a file's content; an empty piece ends the file.
-    func receive(_ bytes: [UInt8], for id: UInt32) throws {
+    func receive(_ bytes: UnsafeRawBufferPointer, for id: UInt32) throws {
         if try probes?.receive(bytes, for: id) == true {
             outcome.isOtherTree = probes?.hasFailed == true
             return
         }
-        guard let entry = awaited[id] else { throw FileSyncError.violation("content of file \(id), not asked for") }
-        let target = try arriving[id] ?? open(entry, id)
+        guard let file = awaited[id], window.isAsked(id) else {
+            throw FileSyncError.violation("content of file \(id), not asked for")
+        }
+        let target = try arriving[id] ?? open(file, id)
         guard bytes.isEmpty else {
             outcome.bytes += Int64(bytes.count)
             return try target.file.write(bytes)
         }
-        try target.directory.setMetadata(target.temporaryName, of: entry, owner: owner(of: entry))
-        try target.directory.rename(target.temporaryName, to: SyncPath.split(entry.path).name)
+        // The time comes last: a file that a killed process left half written never looks unchanged.
+        try target.directory.setMetadata(target.name, of: file.entry, owner: owner(of: file.entry), open: target.file)
+        if !file.isWrittenInPlace { try target.directory.rename(target.name, to: SyncPath.split(file.entry.path).name) }
+        window.noteEnd(of: id)
         arriving[id] = nil
         awaited[id] = nil
     }
 
-    private func open(_ entry: Fsutil_Types_Stat, _ id: UInt32) throws -> Arriving {
+    private func open(_ file: Awaited, _ id: UInt32) throws -> Arriving {
         guard arriving.count < Self.filesAtOnceMax else {
             throw FileSyncError.violation("content of more than \(Self.filesAtOnceMax) files at once")
         }
-        let path = SyncPath.split(entry.path).parent
+        let (path, lastName) = SyncPath.split(file.entry.path)
         if receiving.path != path { receiving = try root.openDirectory(path) }
-        let directory = receiving
-        let temporaryName = Self.temporaryName()
-        let target = Arriving(
-            directory: directory, temporaryName: temporaryName, file: try directory.createFile(temporaryName))
+        let name = file.isWrittenInPlace ? lastName : Self.temporaryName()
+        let target = Arriving(directory: receiving, name: name, file: try receiving.createFile(name))
         arriving[id] = target
         return target
     }
@@ -258,7 +270,7 @@ final class ReceivedTree {
         let temporaryName = Self.temporaryName()
         let file = try root.createFile(temporaryName)
         do {
-            try file.write(list.notes)
+            try list.notes.withUnsafeBytes { try file.write($0) }
             var entry = Fsutil_Types_Stat()
             entry.mode = 0o644
             // Equal lists make equal files.
@@ -294,7 +306,7 @@ final class ReceivedTree {
 
     /// Removes files whose content has not arrived whole.
     func removeUnfinished() {
-        for target in arriving.values { try? target.directory.unlink(target.temporaryName) }
+        for target in arriving.values { try? target.directory.unlink(target.name) }
         arriving = [:]
     }
 

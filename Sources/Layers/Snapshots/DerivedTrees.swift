@@ -143,7 +143,7 @@ package struct DerivedTrees: Sendable {
         }
         for origin in origins { DiskShare.forget(store.directory(of: origin).path) }
         try builder.finish { linked.contains(manifest.entries[$0].path) }
-        try store.seal(staging.layer, as: manifest)
+        try store.seal(staging.layer, as: manifest, staging.writes)
     }
 
     /// The chain's layers as overlayfs can stack them, lowest first.

@@ -8,6 +8,8 @@ internal import Transfer
 enum FileContent {
     /// Bytes a read: large enough for the hash to run at the speed of memory.
     static let bufferBytes = 512 << 10
+    /// A file up to this size is read whole: asking for its holes would cost more than reading them.
+    private static let denseBytesMax: Int64 = 64 << 10
 
     /// The content of a file of `size` bytes, cut into chunks and hashed in one pass.
     ///
@@ -19,7 +21,8 @@ enum FileContent {
         var cutter = ContentCutter(size: size, hashRanges: hashRanges)
         var position: Int64 = 0
         while position < size {
-            let data = try nextData(of: file.number, from: position, size: size, path)
+            let data =
+                size <= denseBytesMax ? 0..<size : try nextData(of: file.number, from: position, size: size, path)
             cutter.update(zeros: data.lowerBound - position)
             position = data.lowerBound
             while position < data.upperBound {

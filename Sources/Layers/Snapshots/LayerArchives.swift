@@ -62,7 +62,7 @@ package struct LayerArchives: Sendable {
                 }
             }
             try builder.finish()
-            try store.seal(staging.layer, as: manifest)
+            try store.seal(staging.layer, as: manifest, staging.writes)
         }
         return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: actual, blob: blob)
     }

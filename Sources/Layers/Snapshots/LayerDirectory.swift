@@ -52,13 +52,9 @@ struct LayerDirectory: Sendable, Hashable {
         return true
     }
 
-    /// Makes all of the layer durable, except the directory's own name.
-    func sync(_ manifest: LayerManifest, _ disk: DiskCalls) throws(SnapshotError) {
+    /// Makes all of the layer durable file by file, except the directory's own name.
+    func syncSingly(_ manifest: LayerManifest, _ disk: DiskCalls) throws(SnapshotError) {
         let file = try FileDescriptor.file(manifestPath, O_RDONLY)
-        guard Self.isSyncedSingly(manifest) else {
-            guard disk.syncFileSystem(file.number) == 0 else { throw .last("syncfs", path) }
-            return
-        }
         let content = try FileDescriptor.directory(contentPath)
         // Blocks are allocated now, all in one transaction; a failure shows in fsync. Measured on ext4: 3.8 ms a commit.
         for entry in manifest.entries {

@@ -8,10 +8,12 @@ extension SnapshotStore {
     /// Turns what was written to `work` into a layer, durable when this returns, and ends the snapshot.
     ///
     /// The root directory belongs to the layer when its mode, owner or attributes were changed; its time alone does not
-    /// count. Sockets are dropped.
+    /// count. Sockets are dropped. Files that are `copied` are not read.
     /// - Returns: nil when nothing was changed.
     /// - Throws: `SnapshotError`; the snapshot is gone then too.
-    package func commit(_ work: WorkSnapshot) throws -> LayerDescriptor? {
+    package func commit(
+        _ work: WorkSnapshot, knowing copied: CopiedContents = CopiedContents()
+    ) throws -> LayerDescriptor? {
         precondition(work.close(), "a snapshot was committed twice or after it was discarded")
         // The bytes of a failed commit go at once: the disk may be full.
         var isEmptied = false
@@ -21,7 +23,7 @@ extension SnapshotStore {
         }
         try OverlayMount.unmount(work.path)
         let lowers = try work.chain.layers.map { try self.manifest(of: $0.id) }
-        var changes = try WrittenChanges(at: work.layer.contentPath, over: LayerStack(lowers[...]))
+        var changes = try WrittenChanges(at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied)
         try changes.settleSockets()
         try changes.spellDeletions { try tree(of: work.chain) }
         try changes.dropUnchanged()
@@ -39,7 +41,7 @@ extension SnapshotStore {
         isEmptied = entries.isEmpty
         guard !entries.isEmpty else { return nil }
         let manifest = try layerManifest(entries)
-        try seal(work.layer, as: manifest)
+        try seal(work.layer, as: manifest, work.writes)
         isEmptied = true
         return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
     }
@@ -53,7 +55,7 @@ extension SnapshotStore {
             defer { staging.remove() }
             var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
             try builder.finish()
-            try seal(staging.layer, as: manifest)
+            try seal(staging.layer, as: manifest, staging.writes)
         }
         return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
     }

@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import OCI
+internal import Synchronization
 internal import Transfer
 
 extension SnapshotStore {
@@ -11,9 +12,10 @@ extension SnapshotStore {
     /// so is the root directory's own metadata. The layer names a plain root instead, so that it is never the layer of a copy
     /// of its files: steps would see those with two links, and programs such as gzip refuse them.
     /// With the `digests` of an earlier import as `previous`, what did not change since is not read. `filter` says whether a
-    /// path belongs to the layer; a directory that does not is not entered.
+    /// path belongs to the layer; a directory that does not is not entered. A caller that has just written the files gives
+    /// the `writes` that it began before.
     package func importDirectory(
-        _ path: String, previous: FileDigests? = nil,
+        _ path: String, previous: FileDigests? = nil, writes: PendingWrites? = nil,
         including filter: ((_ path: [UInt8], _ isDirectory: Bool) -> Bool)? = nil
     ) throws -> DirectoryImport {
         let source = try FileDescriptor.file(path, O_RDONLY | O_DIRECTORY)
@@ -30,37 +32,60 @@ extension SnapshotStore {
         }
         let staging = try makeStaging()
         defer { staging.remove() }
+        let target = staging.layer.contentPath
+        var builder = try LayerMaterializer(manifest, at: target)
+        try builder.makeDirectories()
+        let stamps = Mutex([FileDigests.Stamp?](repeating: nil, count: manifest.entries.count))
+        let (count, run) = (manifest.entries.count, Self.linkedRunEntries)
+        try ParallelWork.forEach((count + run - 1) / run) { turn throws(SnapshotError) in
+            let indices = (turn * run)..<min(count, (turn + 1) * run)
+            let linked = try link(indices, of: manifest, from: source, to: target)
+            stamps.withLock { $0.replaceSubrange(indices, with: linked) }
+        }
+        let linked = stamps.withLock { $0 }
+        try builder.finish { linked[$0] != nil }
+        try seal(staging.layer, as: manifest, writes ?? staging.writes)
         var digests = FileDigests()
         var isCopied = false
-        var linked: Set<[UInt8]> = []
-        var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
-        try builder.makeDirectories()
+        for (entry, stamp) in zip(manifest.entries, linked) {
+            guard case .file(_, let content) = entry.kind else { continue }
+            if let stamp { digests[stamp] = content } else { isCopied = true }
+        }
+        if isCopied { digests.add(scanner.digests) }
+        return DirectoryImport(layer: descriptor, digests: digests, filesRead: scanner.filesRead)
+    }
+
+    /// Neighbours that one thread links; threads wait for each other only within one directory.
+    private static let linkedRunEntries = 256
+
+    /// Links the files among some entries into a layer that has its directories, and copies those that take no link.
+    ///
+    /// Returns a stamp for each entry that is linked: a link changes the inode's ctime.
+    private func link(
+        _ indices: Range<Int>, of manifest: LayerManifest, from source: FileDescriptor, to target: String
+    ) throws(SnapshotError) -> [FileDigests.Stamp?] {
+        var builder = try LayerMaterializer(manifest, at: target)
         var last: (path: ArraySlice<UInt8>, directory: FileDescriptor) = ([], source)
-        for entry in manifest.entries {
-            guard case .file(let size, let content) = entry.kind else { continue }
-            let parentPath = split(entry.path).parent
+        var stamps = [FileDigests.Stamp?](repeating: nil, count: indices.count)
+        for (position, entry) in manifest.entries[indices].enumerated() {
+            guard case .file(let size, _) = entry.kind else { continue }
+            let (parentPath, name) = split(entry.path)
             if parentPath != last.path { last = (parentPath, try source.directory(beneath: parentPath)) }
             let parent = last.directory
             do throws(SnapshotError) {
                 try builder.link(parent, entry.path, as: entry)
-                linked.insert(entry.path)
-                // The link has changed the inode's ctime: remember it as it is now.
-                var status = stat()
-                let name = split(entry.path).name
-                guard withCPath(name, { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
-                    throw .last("fstatat", entry.displayPath)
-                }
-                digests[FileDigests.Stamp(status)] = content
             } catch {
                 guard error.forbidsLink else { throw error }
                 try copy(entry, size: size, from: parent, to: &builder)
-                isCopied = true
+                continue
             }
+            var status = stat()
+            guard withCPath(name, { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
+                throw .last("fstatat", entry.displayPath)
+            }
+            stamps[position] = FileDigests.Stamp(status)
         }
-        try builder.finish { linked.contains(manifest.entries[$0].path) }
-        try seal(staging.layer, as: manifest)
-        if isCopied { digests.add(scanner.digests) }
-        return DirectoryImport(layer: descriptor, digests: digests, filesRead: scanner.filesRead)
+        return stamps
     }
 
     /// Copies a file's content into the layer that is being built.

@@ -18,7 +18,7 @@ extension SnapshotStore {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            let rootEntry = try rootEntry(of: chain)
+            let (rootEntry, writes) = (try rootEntry(of: chain), try beginWrites())
             try makeDirectory(directory)
             for name in ["layer", "layer/fs", "work", "merged"] { try makeDirectory(directory + "/" + name) }
             try LayerMaterializer.setMetadata(ofRoot: directory + "/layer/fs", to: rootEntry)
@@ -30,7 +30,8 @@ extension SnapshotStore {
                 base: root, lowers: layers.isEmpty ? [relative + "/empty"] : layers, upper: relative + "/layer/fs",
                 work: relative + "/work", target: relative + "/merged", links: relative + "/links")
             return WorkSnapshot(
-                path: directory + "/merged", chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned)
+                path: directory + "/merged", chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned,
+                writes: writes)
         } catch {
             FileTree.remove(directory)
             unpin(pinned)

@@ -5,10 +5,16 @@ internal import Transfer
 /// How a layer comes into its place: whole and under its own name, or not at all.
 extension SnapshotStore {
     /// A new directory for a layer that is being made; the caller removes it.
-    func makeStaging() throws(SnapshotError) -> StagedLayer { try StagedLayer(at: stagingPath()) }
+    func makeStaging() throws(SnapshotError) -> StagedLayer {
+        try StagedLayer(at: stagingPath(), writes: PendingWrites(in: root, writeBack))
+    }
 
     /// Writes the manifest beside `fs` in `directory`, makes all durable and moves it into place.
-    func seal(_ directory: LayerDirectory, as manifest: LayerManifest) throws(SnapshotError) {
+    ///
+    /// Only a small layer, whose files are synced one by one, may come without its `writes`.
+    func seal(
+        _ directory: LayerDirectory, as manifest: LayerManifest, _ writes: PendingWrites? = nil
+    ) throws(SnapshotError) {
         guard !contains(manifest.id) else {
             FileTree.remove(directory.path)
             remember(manifest)
@@ -16,7 +22,12 @@ extension SnapshotStore {
         }
         try directory.write(manifest)
         try ChunkIndexFile.write(ChunkTable(manifest), to: directory.chunksPath)
-        try directory.sync(manifest, disk)
+        if LayerDirectory.isSyncedSingly(manifest) {
+            try directory.syncSingly(manifest, disk)
+        } else {
+            guard let writes else { preconditionFailure("layer \(manifest.id) is large and came without its writes") }
+            try writes.sync(directory.path, disk)
+        }
         try publish(directory, as: manifest)
         remember(manifest)
     }

@@ -31,6 +31,8 @@ struct TreeScanner {
     var objection: ((LayerEntry) -> String?)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
+    /// Contents known from the layers that files were copied from.
+    var copied = CopiedContents()
 
     private(set) var entries: [LayerEntry] = []
     /// Digests of all files of this scan, for the next.
@@ -92,7 +94,8 @@ struct TreeScanner {
             sockets.append(path)
             return false
         }
-        let entry = try entry(at: path, status, attributesOf: directory.procPath(name), directory)
+        let isBare = type == S_IFREG && Self.hasNoAttributes(name, in: directory)
+        let entry = try entry(at: path, status, attributesOf: isBare ? nil : directory.procPath(name), directory)
         if let why = objection?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
             let inode = Inode(device: UInt64(status.st_dev), number: UInt64(status.st_ino))
@@ -102,12 +105,21 @@ struct TreeScanner {
         return type == S_IFDIR
     }
 
+    /// Whether a regular file surely has no extended attributes; opening it is quicker than a path through `/proc`.
+    private static func hasNoAttributes(_ name: [UInt8], in directory: FileDescriptor) -> Bool {
+        let file = withCPath(name) { openat(directory.number, $0, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC) }
+        guard file >= 0 else { return false }
+        defer { close(file) }
+        return linux_flistxattr(file, nil, 0) == 0
+    }
+
     private mutating func entry(
-        at path: [UInt8], _ status: stat, attributesOf procPath: [UInt8], _ directory: FileDescriptor
+        at path: [UInt8], _ status: stat, attributesOf procPath: [UInt8]?, _ directory: FileDescriptor
     ) throws(SnapshotError) -> LayerEntry {
         let type = status.st_mode & S_IFMT
         if type == S_IFCHR, status.st_rdev == 0, form != .plain { return .whiteout(path) }
-        let (attributes, isOpaque) = try attributes(at: procPath, path)
+        let (attributes, isOpaque) =
+            if let procPath { try attributes(at: procPath, path) } else { ([ExtendedAttribute](), false) }
         let major = linux_device_major(UInt64(status.st_rdev))
         let minor = linux_device_minor(UInt64(status.st_rdev))
         let kind: LayerEntry.Kind
@@ -130,6 +142,7 @@ struct TreeScanner {
     /// The file's content if it is known; else it is put down to be read.
     private mutating func file(at path: [UInt8], _ status: stat) -> LayerEntry.Kind {
         let size = Int64(status.st_size)
+        if let content = copied.content(at: path, size: size) { return .file(size: size, content: content) }
         let stamp = FileDigests.Stamp(status)
         if let content = digests[stamp] ?? known[stamp] {
             digests[stamp] = content

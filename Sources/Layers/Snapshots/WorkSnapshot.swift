@@ -13,6 +13,8 @@ package final class WorkSnapshot: Sendable {
     /// The root directory's metadata as it was prepared.
     let rootEntry: LayerEntry
     let pinned: [Digest]
+    /// A writer that knows how much it has written says so here, and the commit is shorter.
+    package let writes: PendingWrites
     private let isOpen = Mutex(true)
 
     /// Where the changes are collected, in overlayfs' form.
@@ -21,7 +23,11 @@ package final class WorkSnapshot: Sendable {
     package var upperPath: String { layer.contentPath }
     var layer: LayerDirectory { LayerDirectory(path: directory + "/layer") }
 
-    init(path: String, chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest]) {
+    init(
+        path: String, chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest],
+        writes: PendingWrites
+    ) {
+        self.writes = writes
         self.path = path
         self.chain = chain
         self.directory = directory

@@ -3,6 +3,7 @@ internal import Dispatch
 internal import Files
 internal import OCI
 internal import Synchronization
+internal import Tasks
 
 /// Writes large layers from peers back to the disk while they are used: their bytes can be had again, and the disk is
 /// slower than the network.
@@ -19,6 +20,7 @@ final class WriteBack: Sendable {
     private struct State {
         var due: [Item] = []
         var isRunning = false
+        var isRunningEarly = false
     }
 
     /// A directory of the file system that is written back.
@@ -48,6 +50,17 @@ final class WriteBack: Sendable {
                 else { continue }
                 for item in items { written(item) }
             }
+        }
+    }
+
+    /// Begins to write the file system back for somebody who will wait for that later, unless such a job is running.
+    ///
+    /// Its result counts for nothing: `PendingWrites` has a descriptor that reports the same failures.
+    func startEarly() {
+        guard !state.withLock({ exchange(&$0.isRunningEarly, with: true) }) else { return }
+        BlockingThread.detach { [self] in
+            if let directory = try? FileDescriptor.directory(root) { _ = disk.syncFileSystem(directory.number) }
+            state.withLock { $0.isRunningEarly = false }
         }
     }
 

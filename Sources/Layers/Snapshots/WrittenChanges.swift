@@ -15,9 +15,10 @@ struct WrittenChanges: ~Copyable {
     private let lowers: LayerStack
 
     /// Reads the upper directory at `path`, which is not mounted any more.
-    init(at path: String, over lowers: LayerStack) throws {
+    init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents) throws {
         let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
+        scanner.copied = copied
         try scanner.scan(upper)
         entries = scanner.entries
         root = entries.removeLast()

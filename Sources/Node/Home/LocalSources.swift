@@ -102,14 +102,18 @@ package actor LocalSources {
         let directory = root + "/" + name
         // A failure leaves a tree that is not the layer's any more.
         let last = kept[name]?.imported.take()
-        let changes = try await session.receiveDirectory(request, into: directory, progress: progress)
+        let writes = try snapshots.beginWrites()
+        let changes = try await session.receiveDirectory(request, into: directory) { bytes in
+            writes.reach(bytes)
+            progress(bytes)
+        }
         if changes.entries == 0, let last, snapshots.contains(last.layer.id) {
             kept[name]?.imported = last
             return last.layer
         }
         // Not on this actor: the directories of other builds would wait for the disk.
         let imported = try await BlockingThread.run { [snapshots] in
-            try snapshots.importDirectory(directory, previous: last?.digests)
+            try snapshots.importDirectory(directory, previous: last?.digests, writes: writes)
         }
         kept[name]?.imported = imported
         return imported.layer

@@ -140,21 +140,3 @@ extension Handoff: AsyncSequence {
     /// Iterates over what `next` gives: an element goes to one iterator only.
     package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(handoff: self) }
 }
-
-extension Handoff {
-    /// The elements of a handoff for its only reader, who takes all that wait at once: the sender is woken once for all of them.
-    package struct Batched: AsyncSequence, AsyncIteratorProtocol {
-        fileprivate let handoff: Handoff
-        fileprivate var taken: ArraySlice<Element> = []
-
-        package func makeAsyncIterator() -> Batched { self }
-
-        package mutating func next() async throws -> Element? {
-            if taken.isEmpty { taken = try await handoff.takeAll()?[...] ?? [] }
-            return taken.popFirst()
-        }
-    }
-
-    /// Up to twice the capacity waits then; a reader that stops early loses the rest of its batch.
-    package var batched: Batched { Batched(handoff: self) }
-}

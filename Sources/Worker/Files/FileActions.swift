@@ -3,6 +3,7 @@ internal import Files
 internal import Glibc
 internal import LLB
 internal import PathPatterns
+internal import Snapshots
 
 /// What one action of a file op does to a mounted tree.
 ///
@@ -73,13 +74,17 @@ struct FileActions {
         }
     }
 
-    func copy(_ action: Pb_FileActionCopy, from source: RootedTree, owner: Owner?) throws {
+    /// Returns the regular files that it has made; nil when it has unpacked an archive, whose files it does not know.
+    func copy(
+        _ action: Pb_FileActionCopy, from source: RootedTree, owner: Owner?, _ writes: PendingWrites
+    ) throws -> [CopiedContents.Copy]? {
         let paths = action.allowWildcard ? try source.expand(action.src) : [action.src]
         if paths.isEmpty {
             guard action.allowEmptyWildcard else { throw OperationError.notFound(path: action.src) }
-            return
+            return []
         }
-        var copier = TreeCopier(try options(action, owner))
+        var copier = TreeCopier(try options(action, owner), writes: writes)
+        var hasUnpacked = false
         var made: [RootedTree.Location] = []
         for path in paths {
             let place = try source.resolve(path, followsLast: action.followSymlink)
@@ -91,6 +96,7 @@ struct FileActions {
             if action.attemptUnpackDockerCompatibility, status.st_mode & S_IFMT == S_IFREG,
                 try ArchiveUnpacker(tree: tree, owner: owner).unpack(source, place, into: action.dest)
             {
+                hasUnpacked = true
                 continue
             }
             let isDirectory = status.st_mode & S_IFMT == S_IFDIR
@@ -99,6 +105,7 @@ struct FileActions {
         }
         // Again, as copying into them changed it.
         if let time = Self.time(action.timestamp) { try tree.setTimes(of: made, to: time) }
+        return hasUnpacked ? nil : copier.copies
     }
 
     /// Decides where one source goes, and makes the directories that lead there.

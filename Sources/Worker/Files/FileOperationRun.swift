@@ -22,6 +22,8 @@ final class FileOperationRun {
     private var results: [Result] = []
     private var uses: [Int]
     private var open: [WorkSnapshot] = []
+    /// By open snapshot; an action takes it out and puts it back only if it is still true.
+    private var copied: [ObjectIdentifier: CopiedContents] = [:]
     /// The action under way, and the tree that it changes.
     private(set) var position = 0
     private var current: WorkSnapshot?
@@ -103,6 +105,7 @@ final class FileOperationRun {
 
     private func perform(_ action: Pb_FileAction, in work: WorkSnapshot) throws {
         let tree = FileActions(tree: try RootedTree(work.path))
+        var contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
         switch action.action {
         case .mkfile(let file): try tree.makeFile(file, owner: try owner(file.hasOwner ? file.owner : nil, work))
         case .mkdir(let directory):
@@ -111,7 +114,13 @@ final class FileOperationRun {
         case .rm(let removal): try tree.remove(removal)
         case .copy(let copy):
             let owner = try owner(copy.hasOwner ? copy.owner : nil, work)
-            try withTree(action.secondaryInput) { source in try tree.copy(copy, from: source, owner: owner) }
+            let view = try snapshots.view(of: try chain(action.secondaryInput))
+            defer { view.release() }
+            guard let copies = try tree.copy(copy, from: RootedTree(view.path), owner: owner, work.writes) else {
+                return
+            }
+            try contents.add(copies, from: view.chain, in: snapshots)
+            copied[ObjectIdentifier(work)] = contents
         case nil: throw OperationError.unsupported("a file action is of a kind that this version does not know")
         }
     }
@@ -145,7 +154,8 @@ final class FileOperationRun {
             open.removeAll { $0 === work }
             // It is gone also when this fails.
             results[number] = .consumed
-            let chain = work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
+            let contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
+            let chain = work.chain.appending(try snapshots.commit(work, knowing: contents) ?? snapshots.emptyLayer())
             results[number] = .chain(chain)
             return chain
         }

@@ -1,7 +1,9 @@
+internal import CLinux
 internal import Dispatch
 internal import Files
 internal import Glibc
 internal import PathPatterns
+internal import Snapshots
 internal import Synchronization
 
 /// Copies files and trees with everything that belongs to them: owner, mode, times, extended attributes, hard links,
@@ -28,20 +30,48 @@ struct TreeCopier {
         let number: ino_t
     }
 
+    private struct Entry {
+        let source: Place
+        let target: Place
+        let status: stat
+    }
+
+    /// A directory whose entries are all made or waiting.
+    private struct Listed {
+        let entry: Entry
+        /// It is new and was only made for what it might lead to.
+        let goesIfEmpty: Bool
+        let takesMetadata: Bool
+    }
+
     private static let depthMax = 4096
-    /// Files of one directory that are copied side by side, at least and at most.
-    private static let parallelFilesMin = 4
-    private static let parallelFilesMax = 256
+    /// Files that wait to be copied side by side, at most; a directory that waits holds up to four descriptors.
+    private static let waitingFilesMax = 2_048
+    private static let waitingDirectoriesMax = 16
+    /// Threads that make files in one directory wait for its lock, so each takes a run of neighbours of about this weight.
+    private static let runBytes: off_t = 4 << 20
+    /// Making a file takes about as long as writing so many bytes.
+    private static let fileBytes: off_t = 32 << 10
+
+    /// The regular files that were made, in order.
+    private(set) var copies: [CopiedContents.Copy] = []
 
     private let options: Options
+    private let writes: PendingWrites?
     /// Where the first name of each file with several went.
     private var links: [Inode: (directory: [CChar], name: [CChar])] = [:]
     /// The target directory of the last such file, and its path.
     private var lastDirectory: (directory: FileDescriptor, path: [CChar])?
-    /// Regular files of the present directory that have room in the target and are not copied yet.
-    private var waiting: [(source: Place, target: Place, status: stat)] = []
+    /// Regular files that have room in the target and are not copied yet.
+    private var waiting: [Entry] = []
+    /// Directories that get their metadata after those files, children first.
+    private var listed: [Listed] = []
 
-    init(_ options: Options) { self.options = options }
+    /// Tells `writes` how much it has written.
+    init(_ options: Options, writes: PendingWrites? = nil) {
+        self.options = options
+        self.writes = writes
+    }
 
     /// Copies what is in one directory into another, with the directory's own metadata.
     ///
@@ -63,32 +93,32 @@ struct TreeCopier {
         _ from: RootedTree, _ source: RootedTree.Location, to: RootedTree, _ target: RootedTree.Location,
         overwritesMetadata: Bool
     ) throws {
-        let (sourceParent, sourceName) = try from.openParent(of: source)
-        let (targetParent, targetName) = try to.openParent(of: target)
         try copyEntry(
-            Place(directory: sourceParent, name: sourceName, shown: source.text),
-            Place(directory: targetParent, name: targetName, shown: target.text), relative: "",
-            overwritesMetadata: overwritesMetadata, depth: 0)
-        try copyWaitingFiles()
+            Place(source, in: from), Place(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
+            isFree: false, depth: 0)
+        try finishWaiting()
         lastDirectory = nil
     }
 
+    /// The target `isFree` in a directory that this copy has made.
     private mutating func copyEntry(
-        _ source: Place, _ target: Place, relative: String, overwritesMetadata: Bool, depth: Int
+        _ source: Place, _ target: Place, relative: String, overwritesMetadata: Bool, isFree: Bool, depth: Int
     ) throws {
         guard let status = source.status else { throw OperationError.notFound(path: source.shown) }
         // Deletion marks of a layer are no content.
         if status.st_mode & S_IFMT == S_IFCHR, status.st_rdev == 0 { return }
+        let entry = Entry(source: source, target: target, status: status)
         guard status.st_mode & S_IFMT != S_IFDIR else {
-            try copyWaitingFiles()
-            try copyDirectory(source, target, status, relative, overwritesMetadata, depth)
-            return
+            return try copyDirectory(entry, relative, overwritesMetadata, isFree: isFree, depth)
         }
         if !relative.isEmpty, !isWanted(relative) { return }
-        try clear(target, isDirectory: false)
+        if !isFree { try clear(target, isDirectory: false) }
+        if status.st_mode & S_IFMT == S_IFREG {
+            copies.append(.init(source: source.path, target: target.path, size: Int64(status.st_size)))
+        }
         if try linked(status, target) { return }
         switch status.st_mode & S_IFMT {
-        case S_IFREG: waiting.append((source, target, status))
+        case S_IFREG: waiting.append(entry)
         case S_IFLNK: try copyLink(source, target)
         case S_IFSOCK: return
         default:
@@ -96,11 +126,11 @@ struct TreeCopier {
                 throw SystemError("mknod", target.shown, code: errno)
             }
         }
-        if status.st_mode & S_IFMT != S_IFREG { try copyMetadata(source, target, status) }
+        if status.st_mode & S_IFMT != S_IFREG { try copyMetadata(entry) }
         if status.st_nlink > 1 {
             links[Inode(device: status.st_dev, number: status.st_ino)] = (try path(of: target.directory), target.name)
         }
-        if waiting.count >= Self.parallelFilesMax { try copyWaitingFiles() }
+        if waiting.count >= Self.waitingFilesMax { try finishWaiting() }
     }
 
     /// Where a directory is, with a slash at the end; all files of a context have several names, so it is remembered.
@@ -112,8 +142,9 @@ struct TreeCopier {
     }
 
     private mutating func copyDirectory(
-        _ source: Place, _ target: Place, _ status: stat, _ relative: String, _ overwritesMetadata: Bool, _ depth: Int
+        _ entry: Entry, _ relative: String, _ overwritesMetadata: Bool, isFree: Bool, _ depth: Int
     ) throws {
+        let (source, target) = (entry.source, entry.target)
         guard depth < Self.depthMax else {
             throw OperationError.unsupported("\(source.shown): more than \(Self.depthMax) levels deep")
         }
@@ -121,7 +152,7 @@ struct TreeCopier {
         let number = openat(source.directory.number, source.name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC)
         guard number >= 0 else { throw SystemError("open", source.shown, code: errno) }
         let inside = FileDescriptor(number)
-        let isNew = try clear(target, isDirectory: true)
+        let isNew = try isFree || clear(target, isDirectory: true)
         if isNew, mkdirat(target.directory.number, target.name, 0o700) != 0 {
             throw SystemError("mkdir", target.shown, code: errno)
         }
@@ -130,27 +161,26 @@ struct TreeCopier {
         let result = FileDescriptor(made)
         for name in try DirectoryListing.names(in: inside, shown: source.shown) {
             let text = String(decoding: name, as: UTF8.self)
-            let raw = name.map { CChar(bitPattern: $0) } + [0]
             try copyEntry(
-                Place(directory: inside, name: raw, shown: "\(source.shown)/\(text)"),
-                Place(directory: result, name: raw, shown: "\(target.shown)/\(text)"),
-                relative: relative.isEmpty ? text : "\(relative)/\(text)", overwritesMetadata: true, depth: depth + 1)
+                Place(name, in: inside, of: source), Place(name, in: result, of: target),
+                relative: relative.isEmpty ? text : "\(relative)/\(text)", overwritesMetadata: true, isFree: isNew,
+                depth: depth + 1)
         }
-        try copyWaitingFiles()
-        if isNew, !relative.isEmpty, !isWanted(relative),
-            unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0
-        {
-            // It led to nothing that was wanted.
-            return
-        }
-        if isNew || overwritesMetadata {
-            try copyMetadata(source, target, status)
-        } else {
-            // A directory that was there keeps what it has but takes the time of what was copied into it.
-            try RootedTree.setMetadata(
-                target.directory, target.name, owner: nil, mode: nil, time: options.time ?? status.st_mtim,
-                shown: target.shown)
-        }
+        listed.append(
+            Listed(
+                entry: entry, goesIfEmpty: isNew && !relative.isEmpty && !isWanted(relative),
+                takesMetadata: isNew || overwritesMetadata))
+        if listed.count >= Self.waitingDirectoriesMax { try finishWaiting() }
+    }
+
+    private func finish(_ directory: Listed) throws {
+        let target = directory.entry.target
+        if directory.goesIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 { return }
+        guard !directory.takesMetadata else { return try copyMetadata(directory.entry) }
+        // A directory that was there keeps what it has but takes the time of what was copied into it.
+        try RootedTree.setMetadata(
+            target.directory, target.name, owner: nil, mode: nil, time: options.time ?? directory.entry.status.st_mtim,
+            shown: target.shown)
     }
 
     /// Whether patterns let the entry itself through.
@@ -176,7 +206,7 @@ struct TreeCopier {
         guard status.st_nlink > 1, let first = links[Inode(device: status.st_dev, number: status.st_ino)] else {
             return false
         }
-        try copyWaitingFiles()
+        try finishWaiting()
         guard linkat(AT_FDCWD, first.directory + first.name, target.directory.number, target.name, 0) == 0 else {
             throw SystemError("link", target.shown, code: errno)
         }
@@ -193,29 +223,61 @@ struct TreeCopier {
         }
     }
 
-    /// Copies the files that wait, on several threads if they are enough.
-    private mutating func copyWaitingFiles() throws {
-        let files = waiting
-        waiting = []
+    /// Copies the files that wait, on several threads if they are enough, and finishes their directories.
+    private mutating func finishWaiting() throws {
+        let (files, directories) = (exchange(&waiting, with: []), exchange(&listed, with: []))
+        let runs = Self.runs(of: files)
         let failures = Mutex<[Int: SystemError]>([:])
         let copy: @Sendable (Int) -> Void = { [self] index in
-            let (source, target, status) = files[index]
             do throws(SystemError) {
-                try FileCopy.make(of: source, status, at: target)
-                try copyMetadata(source, target, status)
+                for file in files[runs[index]] { try copyFile(file) }
             } catch {
                 failures.withLock { $0[index] = error }
             }
         }
-        if files.count < Self.parallelFilesMin {
-            files.indices.forEach(copy)
+        if runs.count < 2 {
+            runs.indices.forEach(copy)
         } else {
-            DispatchQueue.concurrentPerform(iterations: files.count, execute: copy)
+            DispatchQueue.concurrentPerform(iterations: runs.count, execute: copy)
         }
         if let first = failures.withLock({ $0.min { $0.key < $1.key } }) { throw first.value }
+        for directory in directories { try finish(directory) }
     }
 
-    private func copyMetadata(_ source: Place, _ target: Place, _ status: stat) throws(SystemError) {
+    /// Divides files into runs; a run ends with its directory unless it is still short.
+    private static func runs(of files: [Entry]) -> [Range<Int>] {
+        var runs: [Range<Int>] = []
+        var (start, weight) = (0, off_t(0))
+        for (index, file) in files.enumerated() {
+            weight += fileBytes + file.status.st_size
+            let isLast = index + 1 == files.count
+            let endsDirectory = !isLast && files[index + 1].target.directory !== file.target.directory
+            guard isLast || weight >= (endsDirectory ? runBytes / 8 : runBytes) else { continue }
+            runs.append(start..<index + 1)
+            (start, weight) = (index + 1, 0)
+        }
+        return runs
+    }
+
+    private func copyFile(_ file: Entry) throws(SystemError) {
+        let (source, target) = try FileCopy.make(of: file.source, file.status, at: file.target)
+        writes?.add(Int64(file.status.st_blocks) * 512)
+        guard linux_has_attributes(source.number) == 0 else { return try copyMetadata(file) }
+        // As `RootedTree.setMetadata`, without looking the name up three more times.
+        let owner = options.owner ?? (file.status.st_uid, file.status.st_gid)
+        let mode = options.mode.apply(to: file.status.st_mode, isDirectory: false)
+        let time = options.time ?? file.status.st_mtim
+        func check(_ result: Int32, _ call: String) throws(SystemError) {
+            guard result == 0 else { throw SystemError(call, file.target.shown, code: errno) }
+        }
+        try check(fchown(target.number, owner.uid, owner.gid), "chown")
+        try check(fchmod(target.number, mode_t(mode & 0o7777)), "chmod")
+        try check(futimens(target.number, [time, time]), "utimensat")
+        withExtendedLifetime((source, target)) {}
+    }
+
+    private func copyMetadata(_ entry: Entry) throws(SystemError) {
+        let (source, target, status) = (entry.source, entry.target, entry.status)
         let isLink = status.st_mode & S_IFMT == S_IFLNK
         let mode = options.mode.apply(to: status.st_mode, isDirectory: status.st_mode & S_IFMT == S_IFDIR)
         try RootedTree.setMetadata(

@@ -2,6 +2,7 @@ internal import ClientProtocol
 internal import FileSync
 internal import FoundationEssentials
 internal import GRPCCore
+internal import HTTP2
 internal import Ports
 internal import SwiftProtobuf
 internal import Tasks
@@ -18,20 +19,22 @@ extension TunneledSession {
         let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .doubtedMetadata : .checkedMetadata
         let receiver = DirectoryReceiver(
             root: directory, comparison: request.comparison == .none ? .none : comparison,
-            wanted: request.wholePatterns)
+            wanted: request.wholePatterns, isPrivate: true)
         do {
-            // The client says FIN last; what becomes of the stream after that does not matter.
-            let received = try await withSilenceLimit(Self.filesPatience) { heard in
-                try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
-                    Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, on: self,
-                    metadata: SyncMetadata.of(request), needsStatus: false
+            let received = try await withSilenceLimit(Self.filesPatience) { [transport] heard in
+                try await transport.withBulkCall(
+                    Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
                 ) { call in
-                    let packets = call.answers.batched.map { packet in
-                        heard()
-                        return packet
+                    let packets = PacketCall(call, heard: heard)
+                    do {
+                        let outcome = try await receiver.run(packets: packets, send: packets.send, progress: progress)
+                        // The client says FIN last; what becomes of the stream after that does not matter.
+                        await call.finish()
+                        return outcome
+                    } catch {
+                        await packets.flush()
+                        throw error
                     }
-                    return try await receiver.run(
-                        packets: packets, send: { try await call.send($0) }, progress: progress)
                 }
             }
             guard let outcome = received else {

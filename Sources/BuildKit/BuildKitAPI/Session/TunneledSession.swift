@@ -40,6 +40,8 @@ final class TunneledSession: ClientSession {
         (background, backgroundStart) = AsyncStream.makeStream()
     }
 
+    var transport: HTTP2ClientTransport { tunnel.transport }
+
     func serves(_ method: String) -> Bool { methods.contains(method.lowercased()) }
 
     func waitUntilClosed() async { _ = try? await closed.value }

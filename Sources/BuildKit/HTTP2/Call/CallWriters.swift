@@ -9,7 +9,7 @@ struct AnswerWriter: ClosableRPCWriterProtocol {
         switch part {
         case .metadata(let metadata):
             connection.answer(state, try ResponseHead.fields(metadata))
-        case .message(let bytes): try await connection.send(bytes, on: state)
+        case .message(let bytes): try await connection.send(CollectionOfOne(bytes), on: state)
         case .status(let status, let metadata): connection.finish(state, status, metadata)
         }
     }
@@ -46,7 +46,7 @@ struct RequestWriter: ClosableRPCWriterProtocol {
                 connection.abandon(state, error)
                 throw error
             }
-        case .message(let bytes): try await connection.send(bytes, on: state)
+        case .message(let bytes): try await connection.send(CollectionOfOne(bytes), on: state)
         }
     }
 

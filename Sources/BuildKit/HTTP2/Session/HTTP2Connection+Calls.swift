@@ -29,13 +29,13 @@ extension HTTP2Connection {
         }
     }
 
-    /// Sends a message, after waiting for room.
-    func send(_ message: [UInt8], on state: CallState) async throws(RPCError) {
+    /// Sends messages, after waiting for room.
+    func send(_ messages: some Sequence<[UInt8]>, on state: CallState) async throws(RPCError) {
         while true {
             let outcome = locked { () -> Result<Bool, RPCError> in
                 if state.isClosed || state.isFinished { return .failure(Self.writeError(state)) }
                 guard state.unsent.count < limits.unsentBytesMax else { return .success(false) }
-                state.unsent.append(message: message)
+                for message in messages { state.unsent.append(message: message) }
                 feed(state)
                 return .success(true)
             }
@@ -114,6 +114,20 @@ extension HTTP2Connection {
             case .failed(let error): throw error
             case .nothingYet: await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil }
             }
+        }
+    }
+
+    /// The uncompressed messages that are next and have arrived, until `bytesMax` is reached.
+    func waitingMessages(on state: CallState, bytesMax: Int) -> [[UInt8]] {
+        locked {
+            var (messages, bytes) = ([[UInt8]](), 0)
+            while bytes < bytesMax, case .message(let message, .identity)? = state.received.first {
+                state.received.removeFirst()
+                messages.append(message)
+                bytes += message.count + MessageReader.prefixBytes
+            }
+            wasRead(bytes, on: state)
+            return messages
         }
     }
 

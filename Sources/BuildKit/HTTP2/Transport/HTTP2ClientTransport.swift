@@ -55,9 +55,7 @@ package final class HTTP2ClientTransport: ClientTransport {
     ) async throws -> T {
         let state = CallState(
             messageBytesMax: options.maxResponseMessageBytes ?? connection.limits.messageBytesMax)
-        let writer = RequestWriter(
-            connection: connection, state: state, method: descriptor, scheme: isSecure ? "https" : "http",
-            authority: authority)
+        let writer = requestWriter(state, descriptor)
         let stream = RPCStream(
             descriptor: descriptor,
             inbound: Inbound(wrapping: ReceivedParts(connection: connection, state: state) { $0.response }),
@@ -65,6 +63,24 @@ package final class HTTP2ClientTransport: ClientTransport {
         defer { connection.leave(state) }
         return try await closure(
             stream, ClientContext(descriptor: descriptor, remotePeer: authority, localPeer: "peerbuild"))
+    }
+
+    /// Opens a call with streams in both directions for `body`; a call that has not ended after it is cancelled.
+    ///
+    /// - Throws: `RPCError` when the connection takes no calls, and the errors of `body`.
+    package func withBulkCall<Value>(
+        _ method: MethodDescriptor, metadata: Metadata, _ body: (BulkCall) async throws -> Value
+    ) async throws -> Value {
+        let state = CallState(messageBytesMax: connection.limits.messageBytesMax)
+        defer { connection.leave(state) }
+        try await requestWriter(state, method).write(.metadata(metadata))
+        return try await body(BulkCall(connection: connection, state: state))
+    }
+
+    private func requestWriter(_ state: CallState, _ method: MethodDescriptor) -> RequestWriter {
+        RequestWriter(
+            connection: connection, state: state, method: method, scheme: isSecure ? "https" : "http",
+            authority: authority)
     }
 
     package func config(forMethod descriptor: MethodDescriptor) -> MethodConfig? { nil }

@@ -1,0 +1,45 @@
+package import ClusterModel
+internal import Glibc
+internal import Transfer
+
+/// Contents of files that were copied from layers into a work snapshot: its commit does not read and hash them again.
+///
+/// Its owner has to tell it of every regular file that gets content in that snapshot, or drop it.
+package struct CopiedContents: Sendable {
+    /// A regular file that a copy has made; paths lead from the root through directories only, without a leading slash.
+    package struct Copy: Sendable {
+        package let source: [UInt8]
+        package let target: [UInt8]
+        /// Bytes of the source.
+        package let size: Int64
+
+        package init(source: [UInt8], target: [UInt8], size: Int64) {
+            (self.source, self.target, self.size) = (source, target, size)
+        }
+    }
+
+    /// Less is hashed sooner than the tree of a large chain is made.
+    private static let worthwhileBytes: Int64 = 1 << 20
+
+    private var files: [[UInt8]: (size: Int64, content: ChunkedContent)] = [:]
+
+    package init() {}
+
+    /// Notes the files of one copy from `chain`, whose layers the caller holds, in the order in which they were made.
+    ///
+    /// - Throws: `SnapshotError` when a manifest cannot be read.
+    package mutating func add(_ copies: [Copy], from chain: LayerChain, in store: SnapshotStore) throws {
+        let tree = copies.reduce(0) { $0 + $1.size } < Self.worthwhileBytes ? MergedTree() : try store.tree(of: chain)
+        for copy in copies {
+            if case .file(copy.size, let content)? = tree.node(at: copy.source)?.kind {
+                files[copy.target] = (copy.size, content)
+            } else {
+                files[copy.target] = nil
+            }
+        }
+    }
+
+    func content(at path: [UInt8], size: Int64) -> ChunkedContent? {
+        files[path].flatMap { $0.size == size ? $0.content : nil }
+    }
+}
