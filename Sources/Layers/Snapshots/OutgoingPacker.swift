@@ -19,7 +19,7 @@ final class OutgoingPacker: Sendable {
     private let choice = Mutex(CompressionChoice())
     /// Of a manifest's bytes half are digests: more effort gives nothing.
     private static let manifestLevel: Int32 = 1
-    /// Level 3 makes the patches of real upgrades 4 % shorter, in twice the time.
+    /// It only says how zstd codes a patch's matches: `PatchSearch` finds them.
     private static let patchLevel: Int32 = 1
 
     init(_ id: Digest, of store: SnapshotStore) {

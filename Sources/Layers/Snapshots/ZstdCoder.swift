@@ -9,6 +9,7 @@ internal import Synchronization
 final class ZstdCoder: @unchecked Sendable {
     private let turn = Mutex(())
     private let context = ZSTD_createCCtx()
+    private lazy var patches = PatchCoder()
     private var plain = UnsafeMutableRawBufferPointer(start: nil, count: 0)
     private var encoded = UnsafeMutableRawBufferPointer(start: nil, count: 0)
 
@@ -27,37 +28,28 @@ final class ZstdCoder: @unchecked Sendable {
     /// Lets `fill` write `count` bytes and shows them to `use`, with one frame of them unless that would not be shorter.
     ///
     /// With a level of nil they are not compressed. The frame may refer to `prefixBytes` more bytes, which `fill` writes before
-    /// them: zstd takes a fifth less time if both lie in one piece. The bytes are there until `use` returns.
+    /// them. The bytes are there until `use` returns.
     func encode<Result: Sendable>(
         _ count: Int, level: Int32?, prefixBytes: Int = 0, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
     ) throws -> Result {
         try turn.withLock { _ in
             Self.reserve(prefixBytes + count, in: &plain)
-            Self.reserve(count, in: &encoded)
+            Self.reserve(ZSTD_compressBound(count), in: &encoded)
             try fill(UnsafeMutableRawBufferPointer(rebasing: plain[..<(prefixBytes + count)]))
             let pack = UnsafeRawBufferPointer(rebasing: plain[prefixBytes..<prefixBytes + count])
             guard let level, count > Self.bytesMin, let context else { return try use(pack, nil) }
-            let size =
-                prefixBytes == 0
-                ? ZSTD_compressCCtx(context, encoded.baseAddress, count - 1, pack.baseAddress, count, level)
-                : compress(pack, in: context, level: level, after: prefixBytes)
-            let isShorter = ZSTD_isError(size) == 0
+            let size: Int
+            if prefixBytes > 0, PatchCoder.isAvailable {
+                size = patches.compress(
+                    UnsafeRawBufferPointer(rebasing: plain[..<(prefixBytes + count)]), baseBytes: prefixBytes,
+                    level: level, in: context, into: encoded)
+            } else {
+                size = ZSTD_compressCCtx(context, encoded.baseAddress, count - 1, pack.baseAddress, count, level)
+            }
+            let isShorter = ZSTD_isError(size) == 0 && size < count
             return try use(pack, isShorter ? UnsafeRawBufferPointer(rebasing: encoded[..<size]) : nil)
         }
-    }
-
-    private func compress(
-        _ pack: UnsafeRawBufferPointer, in context: OpaquePointer, level: Int32, after prefixBytes: Int
-    ) -> Int {
-        ZSTD_CCtx_reset(context, ZSTD_reset_session_and_parameters)
-        ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, level)
-        // The window holds base and pack. The level's own small tables would forget most of the base.
-        ZSTD_CCtx_setParameter(context, ZSTD_c_windowLog, 25)
-        ZSTD_CCtx_setParameter(context, ZSTD_c_hashLog, 20)
-        ZSTD_CCtx_setParameter(context, ZSTD_c_chainLog, 20)
-        ZSTD_CCtx_refPrefix(context, plain.baseAddress, prefixBytes)
-        return ZSTD_compress2(context, encoded.baseAddress, pack.count - 1, pack.baseAddress, pack.count)
     }
 
     /// Shows `use` the `count` bytes of a frame that refers to `prefixBytes` bytes, which `fill` writes.
