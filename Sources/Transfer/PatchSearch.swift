@@ -1,6 +1,6 @@
 /// Finds the bytes of a pack that its base or the pack itself has had before; zstd only codes the matches.
 ///
-/// zstd's own search, in a table large enough for a base, waits for memory at every byte and takes two to three times as long.
+/// zstd's own search, in a table large enough for a base, waits for memory at every byte and takes twice as long.
 /// A rebuilt program mostly goes on at the distance of its last long match in the base, so that distance is tried before any
 /// table. A table's entry has spare bits of the hash beside the place, so that few wrong candidates are read.
 package struct PatchSearch: ~Copyable {
@@ -9,7 +9,7 @@ package struct PatchSearch: ~Copyable {
         package var literals: Int
         /// At least `lengthMin`; 0 marks the end of a block.
         package var length: Int
-        /// How far back the earlier bytes begin; they may overlap the match. 0 at the end of a block.
+        /// How far back the earlier bytes begin, which may overlap the match; 0 at the end of a block.
         package var distance: Int
     }
 
