@@ -12,8 +12,8 @@ package struct LayerCompression: Sendable, Hashable {
     /// 0...9 for gzip, 0 stores; 0...22 for zstd, 0 is its default; ignored for uncompressed.
     package var level: Int
 
-    /// Level that Docker and BuildKit use for gzip.
-    private static let gzipLevel = 6
+    /// libdeflate's 4 packs programs as small as BuildKit's default does, in two thirds of the time of its own 6.
+    private static let gzipLevel = 4
     private static let zstdLevel = 3
 
     package init(_ algorithm: Algorithm, level: Int? = nil) {
