@@ -3,8 +3,10 @@
 /// fsutil's sender stops reading requests while nobody reads its answers. A receiver that waited to send one more request
 /// would therefore wait for ever, and a list can run ahead of large files by any number of small ones.
 struct RequestWindow {
-    /// Files that are asked for and have not ended. A request has at most 13 bytes, so all fit into HTTP/2's first window
-    /// of 64 KiB; with 100 ms to the client they allow 20,000 files a second.
+    /// Files that are asked for and have not ended.
+    ///
+    /// A request has at most 13 bytes, so all fit into HTTP/2's first window of 64 KiB. With a round trip of 100 ms they
+    /// allow 20,000 files a second.
     static let askedMax = 4_096
 
     private var wanted: ArraySlice<UInt32> = []
