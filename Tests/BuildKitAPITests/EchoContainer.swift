@@ -3,10 +3,20 @@ import Ports
 import Synchronization
 
 /// A container in which each process gives back what it gets, until its input ends.
+///
+/// The slow start of `killall` ends the others.
 final class EchoContainer: BuildContainer {
+    private let processes = Mutex<[EchoProcess]>([])
+
     func start(_ request: ProcessRequest) async throws -> any ContainerProcess {
         guard !request.meta.args.isEmpty else { throw BuildError("a process needs at least one argument") }
-        return EchoProcess()
+        if request.meta.args == ["killall"] {
+            for process in processes.withLock(\.self) { process.signal(15) }
+            for _ in 0..<2_000 { await Task.yield() }
+        }
+        let process = EchoProcess()
+        processes.withLock { $0.append(process) }
+        return process
     }
     func readFile(_ path: String, ofMount index: Int, range: Range<Int64>?) async throws -> [UInt8] {
         Array("\(index) \(path)".utf8)

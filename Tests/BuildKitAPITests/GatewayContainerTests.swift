@@ -87,6 +87,28 @@ struct GatewayContainerTests {
         }
     }
 
+    @Test func `the answer to a start comes before the things that other processes did meanwhile`() async throws {
+        try await Harness.run { harness in
+            let header = Harness.metadata("b1")
+            async let solved = harness.control.solve(.with { $0.ref = "b1" })
+            _ = try await harness.bridge.newContainer(
+                .with {
+                    $0.containerID = "c1"
+                    $0.mounts = [.with { $0.dest = "/" }]
+                }, metadata: header)
+            let speakers = try await harness.bridge.execProcess(metadata: header) { writer in
+                try await writer.write(Self.message("p1", Self.start(["cat"])))
+                try await writer.write(Self.message("p2", Self.start(["killall"])))
+                try await writer.write(Self.message("p2", .file(.with { $0.eof = true })))
+            } onResponse: { response in
+                try await response.messages.reduce(into: [String]()) { $0.append($1.processID) }
+            }
+            #expect(speakers.prefix(2) == ["p1", "p2"] && speakers.count == 8)
+            _ = try await harness.bridge.return(.with { $0.result = .with { $0.ref = .init() } }, metadata: header)
+            _ = try await solved
+        }
+    }
+
     @Test func `signals have Linux's numbers`() {
         let known = ["HUP": 1, "KILL": 9, "TERM": 15, "CHLD": 17, "WINCH": 28, "SYS": 31]
         for (name, number) in known { #expect(SignalName.number(name) == Int32(number)) }

@@ -3,6 +3,7 @@ internal import FoundationEssentials
 internal import GRPCCore
 internal import Ports
 internal import SwiftProtobuf
+internal import Synchronization
 
 /// One `ExecProcess` call: all processes that a client has started over it.
 ///
@@ -15,8 +16,25 @@ struct ProcessStream: Sendable {
     private static let unknownCode: UInt32 = 255
     private static let kill: Int32 = 9
 
-    let build: ActiveBuild
-    let writer: RPCWriter<Message>
+    /// Holds the messages of running processes back while another one starts.
+    ///
+    /// BuildKit answers a start before the process runs, and its clients count on that answer coming first.
+    private final class StartGate: Sendable {
+        private let starting = Mutex<Promise<Void>?>(nil)
+
+        func close() { starting.withLock { $0 = Promise() } }
+        func open() { starting.withLock { $0.take() }?.fulfil(()) }
+        func pass() async throws { try await starting.withLock(\.self)?.value }
+    }
+
+    private let build: ActiveBuild
+    private let writer: RPCWriter<Message>
+    private let gate = StartGate()
+
+    init(build: ActiveBuild, writer: RPCWriter<Message>) {
+        self.build = build
+        self.writer = writer
+    }
 
     /// Serves until the client says no more and its processes have ended.
     func run(_ messages: some AsyncSequence<Message, any Error> & Sendable) async throws {
@@ -33,6 +51,8 @@ struct ProcessStream: Sendable {
                 guard processes[id] == nil else {
                     throw RPCError(code: .alreadyExists, message: "Process \(id) already exists")
                 }
+                gate.close()
+                defer { gate.open() }
                 // Clients take nothing else for the first answer, whatever came of the start.
                 do {
                     let process = try await self.start(start)
@@ -80,6 +100,7 @@ struct ProcessStream: Sendable {
         _ process: any ContainerProcess, _ id: String, _ start: Moby_Buildkit_V1_Frontend_InitMessage
     ) async throws {
         while let piece = await process.nextOutput() {
+            try await gate.pass()
             try await send(
                 id,
                 .file(
@@ -88,7 +109,9 @@ struct ProcessStream: Sendable {
                         $0.data = Data(piece.bytes)
                     }))
         }
-        try await send(id, .exit(Self.message(of: await process.end())))
+        let end = await process.end()
+        try await gate.pass()
+        try await send(id, .exit(Self.message(of: end)))
         for descriptor in Set(start.fds).intersection([1, 2]).sorted() {
             try await send(
                 id,
