@@ -41,13 +41,14 @@ package final class APIServer: Sendable {
         logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
+        let handshakes = HandshakeLog(logger: logger)
         var sockets: [ListeningSocket] = []
         var transports: [HTTP2ServerTransport] = []
         do throws(APIServerError) {
             for address in addresses {
                 let socket = try inherited.socket(at: address)
                 sockets.append(socket)
-                transports.append(try Self.transport(on: socket, secured))
+                transports.append(try Self.transport(on: socket, secured, handshakes))
             }
         } catch {
             for socket in sockets { socket.removeName() }
@@ -126,12 +127,13 @@ package final class APIServer: Sendable {
 
     /// The socket belongs to the transport, which closes it.
     private static func transport(
-        on socket: ListeningSocket, _ tls: TLSContext?
+        on socket: ListeningSocket, _ tls: TLSContext?, _ handshakes: HandshakeLog
     ) throws(APIServerError) -> HTTP2ServerTransport {
         let isTCP = if case .tcp = socket.address { true } else { false }
         do throws(SocketError) {
             return try HTTP2ServerTransport(
-                listening: socket.descriptor, isShared: socket.isInherited, tls: isTCP ? tls : nil, limits: limits)
+                listening: socket.descriptor, isShared: socket.isInherited, tls: isTCP ? tls : nil, limits: limits,
+                handshakeFailed: handshakes.failed)
         } catch {
             throw .cannotListen(socket.address, call: error.call, reason: error.reason)
         }

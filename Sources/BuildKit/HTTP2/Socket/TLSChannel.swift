@@ -53,8 +53,14 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
             }
             break
         }
-        guard locked({ speaksHTTP2 }) else { throw TLSError(reason: "the other side does not speak HTTP/2 (ALPN h2)") }
+        // The remote driver of buildx offers no ALPN protocol. A client that offers only others has failed above.
+        guard context.isServer || locked({ speaksHTTP2 }) else {
+            throw TLSError(reason: "the other side does not speak HTTP/2 (ALPN h2)")
+        }
     }
+
+    /// Whether the other side has sent anything.
+    var hasReceived: Bool { locked { BIO_number_written(incoming) > 0 } }
 
     /// The common name in the other side's certificate, after the handshake.
     var peerCommonName: String? {

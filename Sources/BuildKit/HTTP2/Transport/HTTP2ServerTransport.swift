@@ -23,19 +23,25 @@ package final class HTTP2ServerTransport: ServerTransport {
     private let source: Source
     private let watch: SocketWatch?
     private let limits: HTTP2Limits
+    private let handshakeFailed: HandshakeObserver
     private let handles = CancellationHandles()
     private let state = Mutex(State())
+
+    /// Gets the address of a client whose TLS handshake failed, and the reason.
+    package typealias HandshakeObserver = @Sendable (_ client: String, _ reason: String) -> Void
 
     /// Serves a socket that listens already; it belongs to the transport from now on.
     ///
     /// A socket that `isShared` with another process still listens there when the transport has stopped.
     package init(
-        listening descriptor: Int32, isShared: Bool = false, tls: TLSContext?, limits: HTTP2Limits = HTTP2Limits()
+        listening descriptor: Int32, isShared: Bool = false, tls: TLSContext?, limits: HTTP2Limits = HTTP2Limits(),
+        handshakeFailed: @escaping HandshakeObserver = { _, _ in }
     ) throws(SocketError) {
         let watch = try SocketWatch()
         self.watch = watch
         source = .listener(try Socket(descriptor, on: watch, isShared: isShared), tls)
         self.limits = limits
+        self.handshakeFailed = handshakeFailed
     }
 
     /// Serves the one client at the other end of a tunnel.
@@ -43,6 +49,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         source = .tunnel(tunnel)
         watch = nil
         limits = tunnel.connection.limits
+        handshakeFailed = { _, _ in }
     }
 
     package func listen(
@@ -101,10 +108,16 @@ package final class HTTP2ServerTransport: ServerTransport {
             group.addTask {
                 guard let tls else { return await connection.run(over: socket) }
                 let channel = TLSChannel(socket, tls, name: nil)
-                let agreed: Void? = try? await withTimeLimit(HTTP2Limits.openingPatience) {
-                    try await channel.shakeHands()
+                let client = socket.peerName
+                do {
+                    try await withTimeLimit(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
+                        try await channel.shakeHands()
+                    }
+                } catch {
+                    // The TCP health checks of load balancers send nothing.
+                    if channel.hasReceived { self.handshakeFailed(client, (error as? TLSError)?.reason ?? "\(error)") }
+                    return connection.close(.handshakeFailed)
                 }
-                guard agreed != nil else { return connection.close(.handshakeFailed) }
                 let caller = channel.peerCommonName.map { "CN=\($0),\(socket.peerName)" }
                 connection.locked { connection.caller = caller }
                 await connection.run(over: channel)
