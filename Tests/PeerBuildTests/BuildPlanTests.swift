@@ -75,11 +75,35 @@ internal import Testing
         ["-o", "type=tar,\"dest=x", "/tmp"], ["--network", "bridge", "/tmp"], ["--secret", "src=x", "/tmp"],
         ["--secret", "id=a,src=/no/such/file", "/tmp"], ["--add-host", "h", "/tmp"], ["/no/such/directory"],
         ["-f", "/no/such/file", "/tmp"], ["-f", "-", "-"], ["--ssh", "default=/tmp", "/tmp"],
-        ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=c", "/tmp"],
+        ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=/dev/null", "/tmp"],
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
     ])
     func `flags that make no sense are refused by name`(arguments: [String]) {
         #expect(throws: BuildPlanError.self) { try Self.plan(arguments) }
+    }
+
+    @Test func `a local cache that does not exist yet is skipped with a warning`() throws {
+        let plan = try Self.plan(["--cache-from", "type=local,src=/no/such/cache", "/tmp"])
+        #expect(plan.request.cacheImports.isEmpty)
+        #expect(plan.remarks.contains { $0.contains("/no/such/cache has no cache with the tag latest") })
+    }
+
+    @Test(arguments: [
+        ("type=gha", ["token": "t", "url_v2": "https://results"]),
+        ("type=gha,token=own", ["token": "own", "url_v2": "https://results"]),
+        ("type=s3", ["access_key_id": "id", "secret_access_key": "s", "session_token": "session"]),
+        ("type=s3,access_key_id=own", ["access_key_id": "own"]),
+    ])
+    func `remote caches take missing credentials from the environment`(
+        flag: String, attributes: [String: String]
+    ) throws {
+        let environment = [
+            "ACTIONS_RUNTIME_TOKEN": "t", "ACTIONS_RESULTS_URL": "https://results", "AWS_ACCESS_KEY_ID": "id",
+            "AWS_SECRET_ACCESS_KEY": "s", "AWS_SESSION_TOKEN": "session",
+        ]
+        let request = try Self.plan(["--cache-to", flag, "--cache-from", flag, "/tmp"], environment: environment)
+            .request
+        #expect((request.cacheExports + request.cacheImports).map(\.attributes) == [attributes, attributes])
     }
 
     @Test(

@@ -142,7 +142,7 @@ package struct CacheTarget: Sendable, Hashable {
     ]
     private static let known: [String: Set<String>] = [
         "registry": layout.union(["ref", "registry.insecure"]),
-        "local": layout.union(["src", "dest", "tag", "digest"]),
+        "local": layout.union(["src", "dest", "tag", "digest", "reset"]),
         "gha": GitHubPlace.attributes, "s3": BucketPlace.attributes,
     ]
 }

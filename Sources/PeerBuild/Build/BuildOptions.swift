@@ -48,9 +48,11 @@ struct BuildOptions: ParsableArguments {
     @Option(name: .customLong("metadata-file"), help: "File for the result's metadata in JSON.")
     var metadataFile: String?
     @Option(help: "auto, tty, plain, quiet or rawjson.") var progress: ProgressMode?
-    @Option(name: .customLong("cache-from"), help: "type=registry,ref=REF, type=local,src=DIR or a reference.")
+    @Option(
+        name: .customLong("cache-from"), help: "Import a remote cache: an image, or type=registry, local, gha or s3.")
     var cacheFrom: [String] = []
-    @Option(name: .customLong("cache-to"), help: "type=registry,ref=REF or type=inline.") var cacheTo: [String] = []
+    @Option(name: .customLong("cache-to"), help: "Export the build cache: type=registry, local, inline, gha or s3.")
+    var cacheTo: [String] = []
     @Option(name: .customLong("allow"), help: "network.host, security.insecure or device.") var allowed: [String] = []
     @Flag(name: [.customShort("q"), .customLong("quiet")], help: "Prints the image's id only.") var quiet = false
     @Flag(help: "Checks the Dockerfile without building.") var check = false

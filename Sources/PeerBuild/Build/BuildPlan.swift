@@ -30,7 +30,7 @@ struct BuildPlan {
         for text in options.buildContexts { try addNamedContext(text) }
         for text in options.secrets { try addSecret(text, world) }
         for text in options.ssh { try addAgent(text, world) }
-        try addCache(options)
+        try addCache(options, world)
         if let file = options.imageIDFile { try OutputPath.checkFile(file, flag: "--iidfile") }
         if let file = options.metadataFile { try OutputPath.checkFile(file, flag: "--metadata-file") }
         for (type, value) in try options.attestations { request.attributes["attest:" + type] = value }
@@ -227,21 +227,24 @@ struct BuildPlan {
 
     // MARK: Cache
 
-    private mutating func addCache(_ options: BuildOptions) throws {
-        request.cacheImports = try options.cacheFrom.map { text in
-            var option = try Self.cacheOption(text, flag: "--cache-from")
-            if option.type == "local" {
-                let layout = try ImageLayout(option.attributes["src"] ?? "")
-                option.attributes["digest"] = option.attributes["digest"] ?? layout.digest.description
+    private mutating func addCache(_ options: BuildOptions, _ world: World) throws {
+        for text in options.cacheFrom {
+            var option = try Self.cacheOption(text, flag: "--cache-from", world)
+            if option.type == "local", option.attributes["digest"] == nil {
+                guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
+                    throw BuildPlanError("--cache-from \(text): src is missing; add src=DIRECTORY")
+                }
+                // The first run of a CI job has no cache yet.
+                do { option.attributes["digest"] = try cache.manifestDigest() } catch {
+                    remarks.append("--cache-from \(text) is skipped: \(error)")
+                    continue
+                }
             }
-            return option
+            request.cacheImports.append(option)
         }
-        request.cacheExports = try options.cacheTo.map { text in
-            let option = try Self.cacheOption(text, flag: "--cache-to")
-            guard option.type != "local" else {
-                throw BuildPlanError("--cache-to type=local is not supported; use type=registry or type=inline")
-            }
-            return option
+        request.cacheExports = try options.cacheTo.map { try Self.cacheOption($0, flag: "--cache-to", world) }
+        for option in request.cacheExports where option.type == "local" {
+            if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: "--cache-to") }
         }
         guard !request.cacheImports.isEmpty else { return }
         let imports = request.cacheImports.map { CacheImport(type: $0.type, attributes: $0.attributes) }
@@ -261,12 +264,28 @@ struct BuildPlan {
         }
     }
 
-    private static func cacheOption(_ text: String, flag: String) throws -> BuildRequest.CacheOption {
+    private static func cacheOption(_ text: String, flag: String, _ world: World) throws -> BuildRequest.CacheOption {
         guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
         let fields = try CSVFields(text, flag: flag)
         guard let type = fields["type"] else { throw BuildPlanError("\(flag) \(text): type is missing") }
-        return .init(type: type, attributes: fields.attributes(without: ["type"]))
+        var attributes = fields.attributes(without: ["type"])
+        // Keys from the command line and a session token from the environment would not belong together.
+        if type != "s3" || attributes["access_key_id"] == nil {
+            for (name, variable) in cacheVariables[type] ?? [:] where attributes[name] == nil {
+                attributes[name] = world.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
+            }
+        }
+        return .init(type: type, attributes: attributes)
     }
+
+    /// The environment variables that give a backend's attributes their defaults, as in buildx.
+    private static let cacheVariables = [
+        "gha": ["token": "ACTIONS_RUNTIME_TOKEN", "url": "ACTIONS_CACHE_URL", "url_v2": "ACTIONS_RESULTS_URL"],
+        "s3": [
+            "access_key_id": "AWS_ACCESS_KEY_ID", "secret_access_key": "AWS_SECRET_ACCESS_KEY",
+            "session_token": "AWS_SESSION_TOKEN",
+        ],
+    ]
 
     // MARK: Texts
 

@@ -57,6 +57,7 @@ package struct BuildRun: Sendable {
                 let outcome = try await solve(sessionID)
                 endSession.finish()
                 await Self.drain(&group)
+                try publishLocalCaches(outcome)
                 return outcome
             } catch {
                 endSession.finish()
@@ -65,6 +66,17 @@ package struct BuildRun: Sendable {
                 guard let error = error as? RPCError else { throw error }
                 throw BuildFailure(error)
             }
+        }
+    }
+
+    /// Writes the index of each `type=local` cache that the node has exported.
+    private func publishLocalCaches(_ outcome: Outcome) throws {
+        let response = outcome.exporterResponse
+        for option in request.cacheExports where option.type == "local" {
+            let own = response["cache.manifest:" + (option.attributes["dest"] ?? "")]
+            guard let manifest = own ?? response["cache.manifest"], !manifest.isEmpty else { continue }
+            try LocalCacheDirectory(option.attributes, key: "dest")?
+                .publish(manifest, reset: ["true", "1"].contains(option.attributes["reset"]))
         }
     }
 

@@ -30,8 +30,14 @@ struct SessionContents {
         for option in request.cacheImports where option.type == "local" {
             if let source = option.attributes["src"] { stores["local:" + source] = source }
         }
+        var writable: [String: String] = [:]
+        for option in request.cacheExports where option.type == "local" {
+            if let destination = option.attributes["dest"] { writable["local:" + destination] = destination }
+        }
+        stores.merge(writable) { $1 }
         guard !stores.isEmpty else { return }
         let name = "/containerd.services.content.v1.Content/"
+        if !writable.isEmpty { add(BlobUploadService(stores: writable), [name + "Write"]) }
         add(LayoutService(stores: stores), [name + "Info", name + "Read"])
     }
 

@@ -49,8 +49,14 @@ struct CacheExports: Sendable {
     func run(_ result: BuildResult) async throws -> [String: String] {
         var response: [String: String] = [:]
         for destination in destinations where !destination.isInline {
+            // BuildKit's one key would give every directory the manifest of the last export.
+            let ownKey =
+                destinations.count > 1 ? destination.option.attributes["dest"].map { "cache.manifest:" + $0 } : nil
+            if let ownKey { response[ownKey] = "" }
             do {
-                response.merge(try await run(destination, result)) { $1 }
+                let added = try await run(destination, result)
+                response.merge(added) { $1 }
+                if let ownKey { response[ownKey] = added["cache.manifest"] ?? "" }
             } catch {
                 try Task.checkCancellation()
                 guard destination.ignoresErrors else { throw error }
