@@ -41,6 +41,9 @@ package struct Solver: Sendable {
     /// The vertex that ran, or runs, for each key whose record counts for nothing.
     var uncachedRuns: [CacheKey: VertexID] = [:]
     var forecasts: [BuildID: BuildForecast] = [:]
+    /// Raised when a live vertex is refreshed: only builds that began in the same epoch share vertices.
+    var epoch = 0
+    private var epochs: [BuildID: Int] = [:]
 
     package init() {}
 
@@ -63,11 +66,14 @@ package struct Solver: Sendable {
     /// The keys and the result of a vertex of a build; nil until it has one.
     package func settled(
         _ digest: Digest, for build: BuildID
-    ) -> (key: CacheKey, aliases: [CacheKey], result: VertexResult, isWhole: Bool)? {
+    ) -> (record: FoundRecord, aliases: [CacheKey], isWhole: Bool)? {
         for id in held[build] ?? [] where id.digest == digest {
             guard let vertex = live[id], let key = vertex.key, let result = vertex.result else { continue }
             let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
-            return (key, aliases, result, vertex.vertex.isWhole(result))
+            return (
+                FoundRecord(canonicalKey: key, result: result, reads: vertex.reads), aliases,
+                vertex.vertex.isWhole(result)
+            )
         }
         return nil
     }
@@ -95,8 +101,9 @@ package struct Solver: Sendable {
         case .released(let build): release(build)
         case .sourceKeyed(let id, let key, let result): sourceKeyed(id, key, result)
         case .lookedUp(let id, let key, let record): lookedUp(id, key, record)
-        case .offered(let id, let key, let offer): offered(id, key, offer)
-        case .spared(let id, let key): offered(id, key, nil)
+        case .offered(let id, let key, let offer): offered(id, key, offer, reads: offer.reads)
+        case .spared(let id, let key, let reads): offered(id, key, nil, reads: reads)
+        case .invalidated(let invalidations): invalidated(invalidations)
         case .contentDigested(let id, let input, let digest):
             guard live[id]?.state == .digesting else { break }
             live[id]?.contentDigests[input] = digest
@@ -133,6 +140,7 @@ package struct Solver: Sendable {
     private mutating func request(_ edges: [Edge], of graph: DefinitionGraph, for build: BuildID, session: String) {
         failedBuilds.removeAll { $0 == build }
         requestCount += 1
+        epochs[build] = epochs[build] ?? epoch
         let needed = graph.reachable(from: edges)
         var ids: [Digest: VertexID] = [:]
         for vertex in graph.vertices where needed.contains(vertex.digest) {
@@ -157,7 +165,8 @@ package struct Solver: Sendable {
         precondition(
             inputs.count == vertex.inputs.count,
             "\(vertex.digest) comes before its inputs: \(inputs.count) of \(vertex.inputs.count) are there")
-        let id = VertexID(digest: vertex.digest, salt: vertex.salt(inputs: inputs, session: session))
+        let salt = vertex.salt(inputs: inputs, session: session, epoch: epochs[build] ?? epoch)
+        let id = VertexID(digest: vertex.digest, salt: salt)
         if live[id] == nil {
             vertexCountEver += 1
             live[id] = LiveVertex(
@@ -191,6 +200,8 @@ package struct Solver: Sendable {
         targets.removeAll { $0.build == build }
         failedBuilds.removeAll { $0 == build }
         forecasts[build] = nil
+        epochs[build] = nil
+        if epochs.isEmpty { epoch = 0 }
         let mine = held.removeValue(forKey: build) ?? []
         for id in mine {
             precondition(
@@ -235,8 +246,8 @@ extension Vertex {
     /// A client's directory belongs to the session that its source names, so that its digest says it all. One that names
     /// none belongs to the session of the build that asks, and so does what takes a client's login. Work that ignores the
     /// cache is shared with other builds that ignore it, and with none that would have taken a record.
-    fileprivate func salt(inputs: [LiveEdge], session: String) -> String {
-        var marks: Set<String> = []
+    fileprivate func salt(inputs: [LiveEdge], session: String, epoch: Int) -> String {
+        var marks: Set<String> = inputs.isEmpty && epoch > 0 ? ["epoch:\(epoch)"] : []
         for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
         if metadata.ignoreCache { marks.insert("uncached") }
         if case .source(let source) = operation.op,

@@ -9,14 +9,8 @@ import Testing
 
 /// Caches in GitHub's cache service, which a small server plays.
 @Suite struct GitHubCacheTests {
-    static let token: String = {
-        let claims = #"{"ac":"[{\"Scope\":\"refs/heads/main\",\"Permission\":3}]"}"#
-        let payload = Data(claims.utf8).base64EncodedString().replacing("=", with: "").replacing("+", with: "-")
-        return "e30.\(payload.replacing("/", with: "_")).sig"
-    }()
-
     private func place(_ host: String) throws -> GitHubPlace {
-        let attributes = ["token": Self.token, "url_v2": "http://\(host)/", "scope": "test"]
+        let attributes = ["token": GitHubCacheServer.token, "url_v2": "http://\(host)/", "scope": "test"]
         return try GitHubPlace(CacheAttributes(values: attributes))
     }
 
@@ -29,7 +23,7 @@ import Testing
         _ = try await cache.finish(CacheConfig(), blobs: [:])
         #expect(try await cache.caches().map(\.config) == [CacheConfig()])
         let branch = Digest.of("refs/heads/main".utf8).hex.prefix(8)
-        let keys = service.entries.withLock { $0.map(\.key) }
+        let keys = service.stored.map(\.key)
         #expect(keys.suffix(2) == ["index-test-1-\(branch)#1", "index-test-1-\(branch)#2"])
         try await server.stop()
     }
@@ -41,7 +35,7 @@ import Testing
         let cache = try GitHubCache(place(server.host))
         let blob = Descriptor(mediaType: "application/octet-stream", digest: Digest.of([1]), size: 1)
         await #expect(throws: Lost.self) { try await cache.write(blob) { throw Lost() } }
-        #expect(service.entries.withLock { $0.isEmpty })
+        #expect(service.stored.isEmpty)
         try await server.stop()
     }
 
@@ -53,13 +47,13 @@ import Testing
         let bytes = Array("a blob of more than two blocks".utf8)
         #expect(try await service.save("key") { BlobSource(bytes + [0]) })
         #expect(try await !service.save("key") { BlobSource(bytes) })
-        #expect(server.entries.withLock { $0.map(\.bytes) } == [bytes + [0]])
+        #expect(server.stored.map(\.bytes) == [bytes + [0]])
         #expect(http.requests.filter { $0.target.contains("comp=block&") }.map(\.body.count) == [10, 10, 10, 1])
         try await http.stop()
     }
 
     @Test func `a token says which branches it is for`() throws {
-        let token = try GitHubToken(Self.token)
+        let token = try GitHubToken(GitHubCacheServer.token)
         #expect(token.scopes == [GitHubToken.Scope(name: "refs/heads/main", isWritable: true)])
         #expect(token.writableScope == "refs/heads/main")
         for wrong in ["", "a.b.c", "e30.e30.e30"] {

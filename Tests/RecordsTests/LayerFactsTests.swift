@@ -61,7 +61,7 @@ private func withScratch(_ body: (String) throws -> Void) throws {
             }
             do {
                 let connection = try SQLiteConnection(path: path)
-                #expect(try connection.run("PRAGMA user_version") == [[.integer(1)]])
+                #expect(try connection.run("PRAGMA user_version") == [[.integer(2)]])
                 for table in ["layers", "record_uses"] { try connection.run("DROP TABLE \(table)") }
             }
             let facts = try RecordStore(path: path).layers()

@@ -175,7 +175,7 @@ private final class StoredCount: Sendable {
             var content = try Data(contentsOf: URL(fileURLWithPath: path))
             content[63] = 9
             try content.write(to: URL(fileURLWithPath: path))
-            #expect(throws: RecordStoreError.newer(path: path, found: 9, known: 1)) { try RecordStore(path: path) }
+            #expect(throws: RecordStoreError.newer(path: path, found: 9, known: 2)) { try RecordStore(path: path) }
         }
     }
 

@@ -64,7 +64,10 @@ import Testing
         let ids = graph.vertices.map { VertexID(digest: $0.digest) }.filter { world.solver.vertex($0) != nil }
         let end = try #require(ids.first { world.command($0) == "49" })
         #expect(Solver.View.lineage(of: end, in: world.solver).count == 51)
-        let known = Set(ids.filter { $0 != end })
+        world.held = ["0"]
+        world.settle()
+        let views = Solver.View.lineage(of: end, in: world.solver).dropLast()
+        let known = Dictionary(uniqueKeysWithValues: views.compactMap { view in view.key.map { (view.id, $0) } })
         #expect(
             Solver.View.lineage(of: end, in: world.solver, beyond: known).map(\.id).map(world.command) == ["48", "49"])
     }

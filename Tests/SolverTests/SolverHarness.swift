@@ -47,6 +47,11 @@ struct SolverHarness {
     var held: Set<String> = []
     /// Whether a step adds a layer to its root file system, and each run another one, as on real nodes.
     var growsLayers = false
+    /// Whether results name the runs that they derive from, as on real nodes.
+    var tracksLineage = false
+    /// The run behind each layer that was grown.
+    var madeLayers: [Digest: (command: String, inputs: [LayerChain])] = [:]
+    private var runCount: Int64 = 100
     private(set) var pending: [SolverEffect] = []
     private(set) var holding: [Assignment] = []
     private var nodes: [SegmentID: PeerID] = [:]
@@ -116,8 +121,7 @@ struct SolverHarness {
         case .cancel(let id):
             cancelled.append(id)
             holding.removeAll { $0.vertex == id }
-        case .alias(let alias, let canonicalKey, let result):
-            records[alias] = FoundRecord(canonicalKey: canonicalKey, result: result)
+        case .alias(let alias, let record): records[alias] = record
         case .completed(let id, let outcome, _): outcomes[id] = outcome
         case .vertexFailed: break
         case .follows: break
@@ -160,9 +164,18 @@ struct SolverHarness {
             var layer = LayerDescriptor(id: Digest.of(Array("\(random.next())".utf8)), bytes: 1)
             layer.created = 1
             result.outputs = [root.appending(layer)]
+            madeLayers[layer.id] = (name, assignment.inputs.map(\.chain))
         }
-        let record = FoundRecord(canonicalKey: assignment.key, result: result)
-        for key in [assignment.key] + assignment.aliases { records[key] = record }
+        if tracksLineage {
+            result.lineage = assignment.lineage
+            runCount += 1
+            result.lineage[assignment.key] = solver.vertex(assignment.vertex)?.run(
+                of: assignment.key, endedAt: runCount)
+        }
+        records[assignment.key] = FoundRecord(canonicalKey: assignment.key, result: result)
+        for alias in assignment.aliases {
+            records[alias] = FoundRecord(canonicalKey: assignment.key, result: result, reads: assignment.reads)
+        }
         send(.finished(assignment.vertex, result, .executed(on: node)))
     }
 

@@ -16,6 +16,10 @@ package struct CacheRecord: Hashable, Sendable {
     package var cost: Double
     /// The op in words, for `du` and `explain`.
     package var description: String
+    /// The runs that the result derives from.
+    package var lineage = Lineage()
+    /// The runs that an alias relies on: the alias that found the record, or those that are stored with it.
+    package var reads = Lineage()
 
     package init(
         key: CacheKey, canonicalKey: CacheKey, outputs: [LayerChain?], created: Int64, lastUsed: Int64, cost: Double,

@@ -216,7 +216,7 @@ extension RecordStore {
 }
 
 extension SQLiteConnection.Value {
-    fileprivate var integer: Int64? { if case .integer(let number) = self { number } else { nil } }
+    var integer: Int64? { if case .integer(let number) = self { number } else { nil } }
 
-    fileprivate var digest: Digest? { if case .blob(let bytes) = self { Digest(bytes: bytes) } else { nil } }
+    var digest: Digest? { if case .blob(let bytes) = self { Digest(bytes: bytes) } else { nil } }
 }

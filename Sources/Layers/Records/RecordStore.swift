@@ -27,7 +27,7 @@ package final class RecordStore: Sendable {
 
     /// Times of use that wait in memory before they are written on their own.
     package static let pendingTouchesMax = 256
-    private static let schemaVersion = 1
+    private static let schemaVersion = 2
 
     /// Uses of a record that are not written yet.
     struct Uses {
@@ -69,9 +69,9 @@ package final class RecordStore: Sendable {
         guard health == [[.text("ok")]] else {
             throw .corrupt(path: connection.path, text: "\(health)")
         }
-        if version == 0 {
+        if version < schemaVersion {
             try connection.transaction { () throws(RecordStoreError) in
-                for statement in schema { try connection.run(statement) }
+                for statement in (version == 0 ? schema : []) + invalidationSchema { try connection.run(statement) }
                 try connection.run("PRAGMA user_version=\(schemaVersion)")
             }
         }
@@ -147,10 +147,10 @@ package final class RecordStore: Sendable {
         try connection.run("DELETE FROM records WHERE key = ?", [record.key.value])
         try connection.run("DELETE FROM aliases WHERE alias = ?", [record.key.value])
         try connection.run(
-            "INSERT INTO records VALUES (?, ?, ?, ?, ?, ?, ?)",
+            "INSERT INTO records VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
             [
                 record.key.value, record.canonicalKey.value, .text(outputs), .integer(record.created),
-                .integer(record.lastUsed), .real(record.cost), .text(record.description),
+                .integer(record.lastUsed), .real(record.cost), .text(record.description), .init(record.lineage),
             ])
         for layer in record.outputs.compactMap(\.self).flatMap(\.layers) {
             try connection.run(
@@ -158,26 +158,30 @@ package final class RecordStore: Sendable {
                 [.blob(layer.id.bytes), record.key.value, .integer(layer.bytes)])
         }
         try writeLayers(of: record, to: connection)
-        for alias in aliases where alias != record.key { try write(alias: alias, to: record.key, connection) }
+        for alias in aliases where alias != record.key {
+            try write(alias: alias, record.reads, to: record.key, connection)
+        }
     }
 
     /// Makes `alias` lead to the record of `key`; false when there is no such record.
     ///
-    /// A record of its own stays first.
+    /// A record of its own stays first. `reads` as in `CacheRecord`.
     @discardableResult
-    package func addAlias(_ alias: CacheKey, to key: CacheKey) throws(RecordStoreError) -> Bool {
+    package func addAlias(
+        _ alias: CacheKey, reads: Lineage = Lineage(), to key: CacheKey
+    ) throws(RecordStoreError) -> Bool {
         try state.withLock { (state) throws(RecordStoreError) -> Bool in
             let connection = state.connection
             guard try !connection.run("SELECT 1 FROM records WHERE key = ?", [key.value]).isEmpty else { return false }
-            try Self.write(alias: alias, to: key, connection)
+            try Self.write(alias: alias, reads, to: key, connection)
             return true
         }
     }
 
     private static func write(
-        alias: CacheKey, to key: CacheKey, _ connection: SQLiteConnection
+        alias: CacheKey, _ reads: Lineage, to key: CacheKey, _ connection: SQLiteConnection
     ) throws(RecordStoreError) {
-        try connection.run("INSERT OR REPLACE INTO aliases VALUES (?, ?)", [alias.value, key.value])
+        try connection.run("INSERT OR REPLACE INTO aliases VALUES (?, ?, ?)", [alias.value, key.value, .init(reads)])
     }
 
     /// Deletes the record of `key` and its aliases; false when there is none.
@@ -237,15 +241,15 @@ package final class RecordStore: Sendable {
 
     // MARK: Questions
 
-    private static let columns = "key, canonical, outputs, created, last_used, cost, description"
+    private static let columns = "key, canonical, outputs, created, last_used, cost, description, lineage"
 
     /// The record of `key`, or of the key that it is an alias of.
     package func record(for key: CacheKey) throws(RecordStoreError) -> CacheRecord? {
         let rows = try rows(
             """
-            SELECT \(Self.columns) FROM records WHERE key = ?1
+            SELECT \(Self.columns), NULL FROM records WHERE key = ?1
             UNION ALL
-            SELECT \(Self.columns) FROM records WHERE key = (SELECT key FROM aliases WHERE alias = ?1) LIMIT 1
+            SELECT \(Self.columns), reads FROM aliases JOIN records USING (key) WHERE alias = ?1 LIMIT 1
             """, [key.value])
         guard let row = rows.first else { return nil }
         return try decode(row)
@@ -295,12 +299,20 @@ package final class RecordStore: Sendable {
             .compactMap { $0.first?.cacheKey }
     }
 
+    /// The same, each with the runs that it relies on.
+    package func aliasesWithReads(of key: CacheKey) throws(RecordStoreError) -> [(alias: CacheKey, reads: Lineage)] {
+        try rows("SELECT alias, reads FROM aliases WHERE key = ? ORDER BY alias", [key.value]).compactMap { row in
+            guard let alias = row[0].cacheKey, let reads = row[1].lineage else { return nil }
+            return (alias, reads)
+        }
+    }
+
     /// The records that were used longest ago, at most `count`: what `prune` looks at.
     package func leastRecentlyUsed(_ count: Int) throws(RecordStoreError) -> [CacheRecord] {
         try flush()
         var records: [CacheRecord] = []
         for row in try rows(
-            "SELECT \(Self.columns) FROM records ORDER BY last_used, key LIMIT ?", [.integer(Int64(count))])
+            "SELECT \(Self.columns), NULL FROM records ORDER BY last_used, key LIMIT ?", [.integer(Int64(count))])
         {
             records.append(try decode(row))
         }
@@ -353,16 +365,18 @@ package final class RecordStore: Sendable {
     }
 
     private func decode(_ row: [SQLiteConnection.Value]) throws(RecordStoreError) -> CacheRecord {
-        guard row.count == 7, let key = row[0].cacheKey, let canonical = row[1].cacheKey,
+        guard row.count == 9, let key = row[0].cacheKey, let canonical = row[1].cacheKey,
             case .text(let outputs) = row[2],
             case .integer(let created) = row[3], case .integer(let lastUsed) = row[4], case .real(let cost) = row[5],
-            case .text(let description) = row[6]
+            case .text(let description) = row[6], let lineage = row[7].lineage, let reads = row[8].lineage
         else { throw .malformedRecord(path: path, key: "\(row.first ?? .null)", text: "columns of other types") }
         do {
-            return CacheRecord(
+            var record = CacheRecord(
                 key: key, canonicalKey: canonical,
                 outputs: try decoded.outputs(of: key, from: outputs), created: created,
                 lastUsed: lastUsed, cost: cost, description: description)
+            (record.lineage, record.reads) = (lineage, reads)
+            return record
         } catch {
             throw .malformedRecord(path: path, key: key.description, text: "\(error)")
         }

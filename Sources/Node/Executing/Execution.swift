@@ -23,7 +23,15 @@ package struct Execution: Sendable {
     var session: (any StepSession)?
     /// Tells whether the peer that asked was lost, or the build has moved to another home.
     package var link: AskerLink?
+    /// Run even if a record exists: for `--no-cache`, or because the records cannot be used.
     var ignoresCache: Bool
+    /// Whether the user asked for that (`--no-cache`): the result then invalidates all older ones.
+    package var refreshes = false
+    /// The lowest generation that the result may have (`Invalidation`).
+    package var generation: Int64 = 0
+    /// As in `Assignment`.
+    package var lineage = Lineage()
+    package var reads = Lineage()
     /// For a step that ignores the cache: its key within its build, under which later homes of the build find the run.
     package var keyInBuild: CacheKey?
     /// While `key` is such a key: the key that all builds know, which gets the result too.

@@ -83,8 +83,10 @@ package struct ExecutionParts: Sendable {
                 StepMemory(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
             })
         records = RecordIndex(
-            store: stores.records, snapshots: snapshots, digests: digests, dialer: cluster, counters: counters,
-            logger: logger)
+            store: stores.records, snapshots: snapshots, digests: digests,
+            invalidations: try Invalidations(
+                store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
+            dialer: cluster, counters: counters, logger: logger)
         leases = LeaseRenewal(dialer: cluster, period: settings.leaseRenewalPeriod, logger: logger)
         fetcher = LayerFetcher(
             snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases, disk: disk,

@@ -47,6 +47,9 @@ package struct ExecutionService: Sendable {
         guard request.operation.isEmpty else {
             var execution = try Self.execution(request, session)
             execution.link = link
+            (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
+            execution.lineage = try PeerMessage.lineage(request.lineage)
+            execution.reads = try PeerMessage.lineage(request.reads)
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }

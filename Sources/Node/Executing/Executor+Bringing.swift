@@ -24,17 +24,21 @@ extension Executor {
     ///
     /// One node may run a step that another one loads. With the claim the first result is that of all: what is made of it
     /// has one key, and runs once. But a result that is here in seconds does not wait for a run of minutes: `seconds` is what
-    /// the download is expected to take.
+    /// the download is expected to take. A record of the cluster is taken instead if it passes `accepts`.
     package func bring(
         _ key: CacheKey, expected seconds: Double, _ progress: @escaping OperationContext.Progress,
-        _ load: @Sendable () async -> Loaded?
+        accepts: RecordIndex.Filter, _ load: @Sendable () async -> Loaded?
     ) async throws -> FoundRecord? {
         let patience = Self.claimPatience + .seconds(min(max(0, seconds), Self.downloadSecondsMax))
+        func accepted(_ record: FoundRecord?) async -> FoundRecord? {
+            guard let record, await accepts(record) else { return nil }
+            return record
+        }
         var course = StepCourse()
         var effect = course.handle(.begun)
         while true {
             switch effect {
-            case .look: effect = course.handle(.looked(records.local(key)))
+            case .look: effect = course.handle(.looked(await accepted(records.local(key))))
             case .claim(let rejected):
                 let reason = "waiting for another node, which runs this step or loads its result"
                 let answer = try await WaitNotice.during(reason, progress) { _ in
@@ -43,10 +47,13 @@ extension Executor {
                 try Task.checkCancellation()
                 guard let answer else { return await load()?.record }
                 switch answer {
-                case .granted(let claim): return await bring(key, under: claim, load)
+                case .granted(let claim):
+                    // Between the look-up of the coordinator and this grant it may have come here.
+                    return await bring(await accepted(records.local(key)), under: claim, load)
                 case .outcome(let outcome): effect = course.handle(.outcome(outcome))
                 }
-            case .confirm(let holder): effect = course.handle(.confirmed(await confirm(key, at: holder)))
+            case .confirm(let holder):
+                effect = course.handle(.confirmed(await accepted(await confirm(key, at: holder))))
             case .take(let record): return record
             // The step may have failed elsewhere: a result is a result.
             case .fail, .runUnclaimed: return await load()?.record
@@ -72,11 +79,10 @@ extension Executor {
         }
     }
 
-    private func bring(_ key: CacheKey, under claim: Claim, _ load: @Sendable () async -> Loaded?) async -> FoundRecord?
-    {
-        // Between the look-up of the home node and this grant it may have come here.
-        let loaded: Loaded? =
-            if let known = records.local(key) { Loaded(known, isRecorded: true) } else { await load() }
+    private func bring(
+        _ known: FoundRecord?, under claim: Claim, _ load: @Sendable () async -> Loaded?
+    ) async -> FoundRecord? {
+        let loaded: Loaded? = if let known { Loaded(known, isRecorded: true) } else { await load() }
         if let loaded, loaded.isRecorded {
             await claim.finish(.record(loaded.record))
         } else {

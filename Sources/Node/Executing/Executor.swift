@@ -64,7 +64,7 @@ package struct Executor: Sendable {
         var effect = course.handle(.begun)
         while true {
             switch effect {
-            case .look: effect = course.handle(.looked(records.local(execution.key)))
+            case .look: effect = course.handle(.looked(usable(records.local(execution.key), for: execution)))
             case .claim(let rejected):
                 if case .exec = execution.operation.op { steps.warmUp() }
                 let answer = try await Span.around("claim") {
@@ -74,7 +74,8 @@ package struct Executor: Sendable {
                 case .granted(let claim): return try await runClaimed(execution, claim, observer)
                 case .outcome(let outcome): effect = course.handle(.outcome(outcome))
                 }
-            case .confirm(let holder): effect = course.handle(.confirmed(await confirm(execution.key, at: holder)))
+            case .confirm(let holder):
+                effect = course.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
             case .take(let record): return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
             case .fail(let failure): return .failed(failure)
             case .runUnclaimed: return try await run(execution, observer)
@@ -118,14 +119,14 @@ package struct Executor: Sendable {
         guard let run = runs.run(of: execution.key) else { return nil }
         do {
             switch try await run.follow(.init(execution, observer)) {
-            case .finished(let record, _, _, _):
+            case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
                 await claim.finish(.record(record))
                 return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
             case .failed(let failure) where failure.exitCode != nil && failure.blame == .work:
                 // It would fail again, and has shown its output.
                 await claim.finish(.failed(failure))
                 return .failed(failure)
-            case .failed, .inputLost, .givenBack, nil: return nil
+            case .finished, .failed, .inputLost, .givenBack, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
@@ -137,13 +138,15 @@ package struct Executor: Sendable {
     private func perform(_ execution: Execution, _ granted: Claim, _ shared: SharedRun) async {
         let keeping = ClaimKeeping(claims: claims, key: execution.key, run: shared, runs: runs) { record in
             for holder in record.result.holders {
-                if let known = await confirm(execution.key, at: holder) { return known }
+                if let known = usable(await confirm(execution.key, at: holder), for: execution) { return known }
             }
             return nil
         }
         let (result, kept) = await keeping.carryOut(under: granted) {
             // Between the look-up of the home node and this grant somebody may have finished it here.
-            guard let known = records.local(execution.key) else { return try await run(execution, shared.observer) }
+            guard let known = usable(records.local(execution.key), for: execution) else {
+                return try await run(execution, shared.observer)
+            }
             return .finished(known, merged: true, moved: MovedBytes(), seconds: 0)
         }
         let told: ClaimOutcome? =
@@ -219,6 +222,11 @@ package struct Executor: Sendable {
             try steps.checkDevices(of: step, entitlements: execution.entitlements)
         }
         var execution = execution
+        // Before the step reads anything: an invalidation that arrives later applies to this run too.
+        if !execution.refreshes {
+            execution.generation = max(
+                execution.generation, records.invalidations.table[execution.key]?.generation ?? 0)
+        }
         let lost = try await waiting.arriving(execution) {
             try await Span.around("fetch inputs") { try await fetchInputs(of: &execution, in: held, observer, tally) }
         }
@@ -237,16 +245,7 @@ package struct Executor: Sendable {
         }
         _ = held.hold(outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
         counters.add(\.verticesExecuted, 1)
-        let key = execution.commonKey ?? execution.key
-        let record = FoundRecord(
-            canonicalKey: key,
-            result: VertexResult(outputs: Self.dated(outputs, at: UnixTime.now()), holders: [dialer.selfID]))
-        if execution.ignoresCache { records.noteRefreshed(key) }
-        try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
-        if key != execution.key {
-            // No alias: that would lead to any result that the common key has or gets, also at the taker of a copy.
-            try await records.add(record, key: execution.key, aliases: [], cost: seconds, name: execution.name)
-        }
+        let record = try await record(outputs, of: execution, seconds: seconds)
         return .finished(record, merged: false, moved: tally.value, seconds: seconds)
     }
 
@@ -271,7 +270,7 @@ package struct Executor: Sendable {
             session: execution.session, entitlements: execution.entitlements, log: observer.log,
             progress: observer.progress)
         context.buildID = execution.build
-        context.ignoresCache = execution.ignoresCache
+        context.ignoresCache = execution.refreshes
         context.leaveBehind = execution.leftovers?.taker
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation

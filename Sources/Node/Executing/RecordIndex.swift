@@ -29,25 +29,25 @@ package final class RecordIndex: Sendable {
     private let logger: Logger
     private let leases = Mutex(LeaseTable())
     private let uses = Mutex(UseLog())
-    /// Keys whose results were made anew on request (`--no-cache`), though there were some: those stay.
-    private let refreshed = Mutex<Set<CacheKey>>([])
-    private static let refreshedMax = 65_536
+    /// Says which records are obsolete; those are neither found nor stored.
+    package let invalidations: Invalidations
     /// One datagram each, for every step of a build that has moved or that comes before the digests.
     private static let askedWithoutHintMax = 32
 
     init(
-        store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, dialer: any PeerDialer,
-        counters: RuntimeCounters, logger: Logger
+        store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, invalidations: Invalidations,
+        dialer: any PeerDialer, counters: RuntimeCounters, logger: Logger
     ) {
         self.store = store
         self.snapshots = snapshots
         self.digests = digests
+        self.invalidations = invalidations
         self.dialer = dialer
         self.counters = counters
         self.logger = logger
     }
 
-    /// This node's own record, if all layers of its outputs are here.
+    /// This node's own record, if it is valid and all layers of its outputs are here.
     package func local(_ key: CacheKey) -> FoundRecord? {
         let record: CacheRecord?
         do {
@@ -59,8 +59,26 @@ package final class RecordIndex: Sendable {
         guard let record, holdsAll(record.outputs) else { return nil }
         let layers = Self.layers(of: record.outputs)
         guard leases.withLock({ leases in !layers.contains { leases.isCondemned($0.id) } }) else { return nil }
-        return FoundRecord(
-            canonicalKey: record.canonicalKey, result: VertexResult(outputs: record.outputs, holders: [dialer.selfID]))
+        let found = FoundRecord(record, holders: [dialer.selfID])
+        return record.key != record.canonicalKey || isValid(found) ? found : nil
+    }
+
+    /// Whether none of the runs that a record relies on was refreshed or revoked.
+    ///
+    /// A record under the key of one build (`Execution.keyInBuild`) is exempt: that build needs it after a failover.
+    package func isValid(_ record: FoundRecord) -> Bool {
+        let table = invalidations.table
+        return table.isValid(record.result.lineage) && table.isValid(record.reads)
+    }
+
+    /// Invalidates, on all nodes, the results of these keys and everything derived from them.
+    ///
+    /// Running builds make the results again. Returns when all live nodes know, after 10 s at most.
+    package func revoke(_ keys: [CacheKey]) async {
+        guard !keys.isEmpty else { return }
+        let generation = invalidations.nextGeneration()
+        await invalidations.publish(keys.map { Invalidation(key: $0, generation: generation, holder: nil) })
+        await invalidations.flush()
     }
 
     private static func layers(of outputs: [LayerChain?]) -> [LayerDescriptor] {
@@ -136,14 +154,21 @@ package final class RecordIndex: Sendable {
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
     ///
     /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest
-    /// has not come yet are always asked.
-    package func find(_ key: CacheKey, asksAll: Bool = false) async -> FoundRecord? {
+    /// has not come yet are always asked. Records that fail `accepts` are passed over; by default, invalid ones.
+    package func find(_ key: CacheKey, asksAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
+        let accepts = accepts ?? { self.isValid($0) }
         // First, so that a digest which comes meanwhile counts in one of the two ways.
         let live = dialer.livePeers.map(\.id)
         let peers = asksAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
-        if let record = await findByDigests(key) { return record }
-        for (peer, answer) in await ask(Array(peers.prefix(Self.askedWithoutHintMax)), for: key, areHinted: false) {
-            guard case .held = answer, let record = await confirm(key, at: peer) else { continue }
+        if let record = await findByDigests(key, accepts) { return record }
+        // A refreshed result is made without a claim, so no arbiter knows it while the digest of its holder spreads.
+        let refresher = [invalidations.table[key]?.holder].compactMap(\.self).filter(live.contains)
+        for (peer, answer) in await ask(refresher + peers.prefix(Self.askedWithoutHintMax), for: key, areHinted: false)
+        {
+            // The question is a datagram, which may be lost.
+            guard answer != .denied, answer != .silent || refresher.contains(peer),
+                let record = await confirm(key, at: peer), await accepts(record)
+            else { continue }
             meters.note { $0.foundAtPeer += 1 }
             return record
         }
@@ -151,8 +176,11 @@ package final class RecordIndex: Sendable {
         return nil
     }
 
-    private func findByDigests(_ key: CacheKey) async -> FoundRecord? {
-        if let record = local(key) {
+    /// Says whether the caller can use a record.
+    package typealias Filter = @Sendable (FoundRecord) async -> Bool
+
+    private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
+        if let record = local(key), await accepts(record) {
             noteUse(of: key)
             meters.note { $0.foundHere += 1 }
             return record
@@ -162,7 +190,10 @@ package final class RecordIndex: Sendable {
         while true {
             switch effect {
             case .ask(let peers): effect = search.handle(.answered(await ask(peers, for: key)))
-            case .confirm(let peer): effect = search.handle(.confirmed(await confirm(key, at: peer)))
+            case .confirm(let peer):
+                var record = await confirm(key, at: peer)
+                if let found = record, await !accepts(found) { record = nil }
+                effect = search.handle(.confirmed(record))
             case .found(let record):
                 meters.note { $0.foundAtPeer += 1 }
                 return record
@@ -208,31 +239,36 @@ package final class RecordIndex: Sendable {
         return nil
     }
 
-    /// Notes that a key's result was wanted anew.
-    func noteRefreshed(_ key: CacheKey) {
-        refreshed.withLock { keys in
-            if keys.count >= Self.refreshedMax { keys = [] }
-            keys.insert(key)
-        }
-    }
-
-    func isRefreshed(_ key: CacheKey) -> Bool { refreshed.withLock { $0.contains(key) } }
-
-    /// Stores a record durably, then announces its keys.
+    /// Stores a record durably, then announces its keys; the record's `reads` are those of the aliases.
+    ///
+    /// A result that was invalidated while it was being made is not stored: it must not replace a newer one.
     package func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     {
         let now = UnixTime.now() / 1_000_000_000
-        let stored = CacheRecord(
+        guard key != record.canonicalKey || invalidations.table.isValid(record.result.lineage) else { return }
+        var stored = CacheRecord(
             key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
             cost: cost, description: name)
+        (stored.lineage, stored.reads) = (record.result.lineage, record.reads)
         // It waits for the disk, and tasks have only a thread for each processor.
-        try await BlockingThread.runPooled { [store] in try store.store(stored, aliases: aliases) }
+        try await BlockingThread.runPooled { [store, stored] in try store.store(stored, aliases: aliases) }
         await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
     }
 
-    /// Lets a record that is here be found under one more key.
-    package func add(alias: CacheKey, to key: CacheKey) async throws {
-        guard try store.addAlias(alias, to: key), let record = try store.record(for: key) else { return }
+    /// Lets a record that is here be found under one more key, as long as the runs in `reads` are valid.
+    package func add(alias: CacheKey, reads: Lineage, to key: CacheKey) async throws {
+        guard invalidations.table.isValid(reads), try store.addAlias(alias, reads: reads, to: key),
+            let record = try store.record(for: key)
+        else { return }
         await digests.add([MapEntry(key: alias, cost: record.cost, lastUsed: record.lastUsed)])
+    }
+}
+
+extension FoundRecord {
+    init(_ record: CacheRecord, holders: [PeerID]) {
+        self.init(
+            canonicalKey: record.canonicalKey,
+            result: VertexResult(outputs: record.outputs, holders: holders, lineage: record.lineage),
+            reads: record.reads)
     }
 }

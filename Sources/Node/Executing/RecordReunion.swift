@@ -119,7 +119,9 @@ package actor RecordReunion {
     ///
     /// - Returns: whether the own one ranks before the peer's.
     private func settle(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
-        guard !records.isRefreshed(key), let own = try store.record(for: key) else { return false }
+        guard let own = try store.record(for: key), records.isValid(FoundRecord(own, holders: [])),
+            records.isValid(theirs)
+        else { return false }
         let ranks = (own: ResultRank(own.outputs), theirs: ResultRank(theirs.result.outputs))
         guard ranks.theirs < ranks.own else { return ranks.own < ranks.theirs }
         let held = HeldLayers(fetcher.snapshots)
@@ -128,11 +130,9 @@ package actor RecordReunion {
             let tree = Assignment.Input(chain: chain, holders: [peer])
             _ = try await fetcher.hold(TreeReading(tree: tree, selections: nil), in: held)
         }
-        let result = VertexResult(outputs: theirs.result.outputs, holders: [dialer.selfID])
-        try await records.add(
-            FoundRecord(canonicalKey: theirs.canonicalKey, result: result), key: key,
-            aliases: try store.aliases(of: key),
-            cost: own.cost, name: own.description)
+        let aliases = try store.aliasesWithReads(of: key)
+        try await records.add(theirs, key: key, aliases: [], cost: own.cost, name: own.description)
+        for (alias, reads) in aliases { try await records.add(alias: alias, reads: reads, to: key) }
         logger.info(
             "a step had run in both parts of the cluster; its first result counts",
             metadata: ["step": "\(own.description)", "node": "\(dialer.name(of: peer))"])

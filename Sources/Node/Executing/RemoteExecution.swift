@@ -105,6 +105,8 @@ package struct RemoteExecution: Sendable {
             $0.entitlements = execution.entitlements.sorted()
             if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
             $0.ignoresCache = execution.ignoresCache
+            ($0.refreshes, $0.generation) = (execution.refreshes, execution.generation)
+            ($0.lineage, $0.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
             if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
             $0.priority = Int32(execution.buildPriority.rawValue)
             if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }

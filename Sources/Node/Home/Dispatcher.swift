@@ -41,6 +41,7 @@ struct Dispatcher: Sendable {
         /// As in `Execution`.
         var link: AskerLink?
         var keyInBuild: CacheKey?
+        var generation: Int64 = 0
         /// Hears of the step if it runs at this node.
         var copies: HomeCopies?
         /// The times that the home expects; nil for operations that are no steps.
@@ -193,15 +194,15 @@ struct Dispatcher: Sendable {
         // Known only now: what comes to be later is told to the node when it does.
         let prefetch = await work.prefetch()
         var execution = Execution(
-            asker: work.asker,
-            // No build's name where only a lost result is made anew: cache volumes stay as they are.
-            build: work.assignment.ignoresCache && !work.vertex.metadata.ignoreCache ? "" : work.build,
+            asker: work.asker, build: work.build,
             home: dialer.selfID, operation: work.vertex.operation,
             resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
             name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
             inputs: work.assignment.inputs, entitlements: work.entitlements, session: work.session,
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
+        (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
+        (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)
         execution.shunned = work.shunned
         execution.outlook = work.outlook
         execution.buildPriority = work.terms.terms.priority

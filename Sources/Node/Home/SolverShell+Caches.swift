@@ -21,10 +21,15 @@ extension SolverShell {
     /// The record of a key, wherever it is.
     func record(of key: CacheKey) async -> FoundRecord? { await records.find(key) }
 
+    /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
+    private func filter(for id: VertexID) -> RecordIndex.Filter {
+        { [self] record in records.isValid(record) ? await solver.admits(record, for: id) : false }
+    }
+
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
-        if let record = await records.find(key, asksAll: hasMoved(id)) {
+        if let record = await records.find(key, asksAll: hasMoved(id), accepts: filter(for: id)) {
             return handle(.lookedUp(id, key: key, record: record))
         }
         // A build that names no cache does not wait until those of another build are read.
@@ -33,17 +38,21 @@ extension SolverShell {
         let readable = owners.flatMap { build, client in client.imports.map { (build, $0) } }
             .filter { mayWait || $0.1.isRead }
         for (_, imports) in readable {
-            let lineage = Solver.View.lineage(of: id, in: solver, beyond: imports.settledVertices)
-            guard let offer = await imports.offer(lineage) else { continue }
+            let lineage = Solver.View.lineage(of: id, in: solver, beyond: imports.matchedVertices)
+            let offer = await imports.offer(lineage, key: key) { await self.solver.admits($0, for: id) }
+            guard let offer else { continue }
             let priced = await dispatcher.placer.priced(offer, step: solver.vertex(id)?.name ?? "")
             return handle(.offered(id, key: key, priced))
         }
         // Only what nobody has can be spared: an offer is still there when somebody wants it later.
         for (build, imports) in readable {
-            let isSpared = await imports.spares(id, for: build, after: solver.requestsSeen) {
+            if solver.isSpeculative(id), let reads = await imports.reads(ofKnown: id) {
+                return handle(.spared(id, key: key, reads: reads))
+            }
+            let reads = await imports.spares(id, for: build, after: solver.requestsSeen) {
                 await self.surroundings(of: id)
             }
-            if isSpared { return handle(.spared(id, key: key)) }
+            if let reads { return handle(.spared(id, key: key, reads: reads)) }
         }
         // Another build may want the vertex by now: what a cancelled look-up has not found says nothing.
         guard !Task.isCancelled else { return }
@@ -58,7 +67,9 @@ extension SolverShell {
         let feed = feed(of: id)
         let progress: OperationContext.Progress = { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) }
         let place = Promise<String>()
-        let record = try? await dispatcher.executor.bring(key, expected: offers[id]?.fetchSeconds ?? 0, progress) {
+        let record = try? await dispatcher.executor.bring(
+            key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)
+        ) {
             [self] in
             await load(id, vertex, key, place, progress)
         }

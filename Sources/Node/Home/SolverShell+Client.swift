@@ -25,5 +25,7 @@ extension SolverShell {
         var link: AskerLink?
         /// Lets the results that are made here outlive this node.
         var copies: HomeCopies?
+        /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
+        var generation: Int64 = 0
     }
 }

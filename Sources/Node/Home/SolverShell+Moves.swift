@@ -21,6 +21,9 @@ extension SolverShell {
             let key = CacheKeyAlgebra.key(of: work.assignment.vertex, inBuild: work.build, solver)
         else { return nil }
         work.keyInBuild = key
-        return client.traits.hasMoved ? await records.find(key, asksAll: true) : nil
+        guard client.traits.hasMoved else { return nil }
+        return await records.find(key, asksAll: true) { [inputs = work.assignment.lineage] in
+            $0.result.lineage.agrees(with: inputs)
+        }
     }
 }

@@ -1,4 +1,4 @@
-internal import CacheMap
+package import CacheMap
 package import ClusterModel
 internal import Executing
 internal import LLB
@@ -51,6 +51,7 @@ package actor SolverShell {
 
     func begin(_ build: BuildID, _ client: Client) {
         clients[build] = client
+        clients[build]?.generation = records.invalidations.nextGeneration()
         for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
         guard !isKeepingResults else { return }
         isKeepingResults = true
@@ -92,7 +93,10 @@ package actor SolverShell {
     }
 
     /// The build is over: what only it wanted is stopped.
-    func end(_ build: BuildID) {
+    ///
+    /// If it has refreshed results, all live nodes know that when this returns.
+    func end(_ build: BuildID) async {
+        let hasRefreshed = solver.ignoresCache(build)
         apply(solver.handle(.released(build: build)))
         if let client = clients.removeValue(forKey: build) {
             for feed in feeds.values { feed.leave(client.progress) }
@@ -103,6 +107,7 @@ package actor SolverShell {
         for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
             for continuation in continuations { continuation.resume(throwing: CancellationError()) }
         }
+        if hasRefreshed { await records.invalidations.flush() }
     }
 
     /// The tree of an edge, once it exists somewhere.
@@ -130,14 +135,13 @@ package actor SolverShell {
     ///
     /// The loss of the node that made it then costs nothing.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
-        guard let known = solver.settled(edge.vertex, for: build), records.local(known.key) == nil else { return }
-        var result = known.result
-        guard result.outputs.allSatisfy({ chain in chain.map(records.holds) ?? true }), known.isWhole else { return }
-        result.holders = [dialer.selfID]
+        guard let known = solver.settled(edge.vertex, for: build), known.isWhole else { return }
+        let (record, key) = (known.record, known.record.canonicalKey)
+        guard records.local(key) == nil, record.result.outputs.allSatisfy({ $0.map(records.holds) ?? true }) else {
+            return
+        }
         do {
-            try await records.add(
-                FoundRecord(canonicalKey: known.key, result: result), key: known.key, aliases: known.aliases, cost: 0,
-                name: name)
+            try await records.add(record, key: key, aliases: known.aliases, cost: 0, name: name)
         } catch {
             logger.warning("cannot record a result", metadata: ["error": "\(error)"])
         }
@@ -170,6 +174,9 @@ package actor SolverShell {
 
     /// Seeks anew, or makes anew, what builds still want of a peer that is gone.
     package func nodeLost(_ peer: PeerID) { apply(solver.handle(.nodeLost(peer))) }
+
+    /// Applies new invalidations to the running builds.
+    package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
 
     /// Nobody gives the layers of a result: it is sought again, and made anew if need be, when it is asked for.
     func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
@@ -213,11 +220,11 @@ package actor SolverShell {
                 await self.handle(.overdue(id))
             }
         case .cancel(let id): jobs.cancel(Self.name(of: id))
-        case .alias(let alias, let canonicalKey, let result):
-            guard result.holders.contains(dialer.selfID) else { break }
+        case .alias(let alias, let record):
+            guard record.result.holders.contains(dialer.selfID) else { break }
             jobs.start(for: .current) { [records, logger] in
                 do {
-                    try await records.add(alias: alias, to: canonicalKey)
+                    try await records.add(alias: alias, reads: record.reads, to: record.canonicalKey)
                 } catch {
                     logger.error("an alias of a record cannot be stored", metadata: ["error": "\(error)"])
                 }
@@ -360,11 +367,20 @@ package actor SolverShell {
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
         if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }
-        if let record = await prepareForMoves(&work, client) {
-            guard !Task.isCancelled else { return }
-            return handle(.finished(id, record.result, .merged(with: record.result.holders.first ?? dialer.selfID)))
+        let refreshes = vertex.metadata.ignoreCache
+        let known = records.invalidations.table[assignment.key]
+        // Only a revocation can be newer than the build and still apply to its own results.
+        let floor = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
+        work.generation = max(floor, refreshes ? client.generation : 0)
+        let outcome: Dispatcher.Outcome =
+            if let record = await prepareForMoves(&work, client) {
+                .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
+            } else {
+                await dispatcher.run(work) { node in await self.handle(.placed(id, on: node)) }
+            }
+        if refreshes, case .finished(let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
+            await records.invalidations.publish([refresh])
         }
-        let outcome = await dispatcher.run(work) { node in await self.handle(.placed(id, on: node)) }
         guard !Task.isCancelled else { return }
         switch outcome {
         case .finished(let result, let outcome): handle(.finished(id, result, outcome))

@@ -145,6 +145,7 @@ package final class Node: Sendable {
     private func listen() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
+        await executing.records.invalidations.start { [weak solver = home.solver] in await solver?.invalidated($0) }
         live.show(self)
         builds.audience.fulfil(live)
         await keepDisk()
@@ -235,6 +236,7 @@ package final class Node: Sendable {
         if change.kind != .load, change.kind != .holdings { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
         await executing.reunion.memberChanged(change)
+        await executing.records.invalidations.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
         await executing.board.nodeLost(peer)
         await home.solver.nodeLost(peer)

@@ -100,6 +100,7 @@ struct PeerServer: Sendable {
         case .content: try await content(stream)
         case .lease: try await lease(stream)
         case .reunion: try await executing.reunion.serve(stream, from: peer)
+        case .invalidations: try await executing.records.invalidations.serve(stream)
         case .copies: try await taker.serve(stream, from: peer)
         case .drain: try await drains.serve(stream)
         case .prefetch: try await prefetch(stream)

@@ -9,7 +9,7 @@ internal import Tasks
 /// Short questions to a peer: one message there, one back.
 package struct PeerCalls: Sendable {
     /// How long a peer may take to answer a short question before it counts as not answering.
-    static let answerLimit = Duration.seconds(5)
+    package static let answerLimit = Duration.seconds(5)
     /// Offers are only advice: a slow one is not waited for.
     package static let offerLimit = Duration.seconds(1)
     /// A content digest may read a large tree's manifests.
@@ -70,6 +70,13 @@ package struct PeerCalls: Sendable {
         // Versions before this answer only say how many.
         guard answer.layers.isEmpty else { return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers) }
         return answer.leased == layers.count ? Set(layers) : []
+    }
+
+    /// Sends invalidations, or the checksums of this node's table of them.
+    package func invalidate(
+        _ request: Peerbuild_Peer_V1_InvalidationRequest, at peer: PeerID
+    ) async throws -> Peerbuild_Peer_V1_InvalidationResponse {
+        try await ask(.invalidations, peer, request, Peerbuild_Peer_V1_InvalidationResponse.self, Self.answerLimit)
     }
 
     private func ask<Answer: SwiftProtobuf.Message>(

@@ -12,6 +12,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case lease
     /// Asks a peer to compare the results that both made while they were apart.
     case reunion
+    /// Replicates the table of refreshed and revoked cache keys.
+    case invalidations
     /// Asks a peer to keep copies of results.
     case copies
     /// Takes a peer out of service, or back.
@@ -43,6 +45,7 @@ package enum PeerService: String, Sendable, CaseIterable {
     var priority: StreamPriority {
         switch self {
         case .layer, .blob, .image: .pull
+        case .invalidations: .control
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts, .times,
             .live:

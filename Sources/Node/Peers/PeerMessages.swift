@@ -1,4 +1,4 @@
-internal import CacheMap
+package import CacheMap
 package import ClusterModel
 package import Foundation
 package import OCI
@@ -82,6 +82,8 @@ package enum PeerMessage {
             $0.canonicalKey = Data(record.canonicalKey.digest.bytes)
             $0.outputs = record.result.outputs.map(chain)
             $0.holders = record.result.holders.map(\.rawValue)
+            $0.lineage = Data(record.result.lineage.encoded)
+            $0.reads = Data(record.reads.encoded)
         }
     }
 
@@ -92,7 +94,16 @@ package enum PeerMessage {
         for output in message.outputs { outputs.append(try chain(output)) }
         return FoundRecord(
             canonicalKey: CacheKey(try digest(message.canonicalKey)),
-            result: VertexResult(outputs: outputs, holders: try holders(message.holders)))
+            result: VertexResult(
+                outputs: outputs, holders: try holders(message.holders), lineage: try lineage(message.lineage)),
+            reads: try lineage(message.reads))
+    }
+
+    /// Refuses a truncated lineage.
+    package static func lineage(_ bytes: Data) throws(PeerCallError) -> Lineage {
+        do { return try Lineage(decoding: [UInt8](bytes)) } catch {
+            throw .malformed("a lineage of \(bytes.count) bytes")
+        }
     }
 
     private static func holders(_ ids: [UInt64]) throws(PeerCallError) -> [PeerID] {

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import ClusterModel
 internal import LLB
 internal import OCI
@@ -17,19 +18,20 @@ struct Descent {
     private(set) var contradicts = false
 
     init(of vertex: LiveVertex, with result: VertexResult, in live: [VertexID: LiveVertex]) {
-        var (child, layers) = (vertex, result.outputs.first??.layers ?? [])
+        var (child, layers, lineage) = (vertex, result.outputs.first??.layers ?? [], result.lineage)
         // Caches outside the cluster leave empty layers out: only those that a node has made can be counted.
         while let top = layers.popLast(), top.blob == nil, top.created != nil, !layers.isEmpty,
             let parent = child.grownFrom.flatMap({ live[$0] }), parent.vertex.madeOutputs == [0]
         {
             let holders = result.holders.filter { !parent.distrusted.contains($0) }
-            var seen = VertexResult(outputs: [LayerChain(layers)], holders: holders)
+            if let key = child.key { lineage[key] = nil }
+            var seen = VertexResult(outputs: [LayerChain(layers)], holders: holders, lineage: lineage)
             let isFixed = parent.isSource || parent.ignoresCache || parent.key == nil
             if let known = parent.result ?? parent.traced {
                 if known.hasLayers(of: seen) {
                     let more = holders.filter { !known.holders.contains($0) }
                     guard !more.isEmpty, known.holders.count < Self.holdersMax else { return }
-                    seen = VertexResult(outputs: known.outputs, holders: known.holders + more)
+                    seen = VertexResult(outputs: known.outputs, holders: known.holders + more, lineage: known.lineage)
                 } else {
                     guard !isFixed, known.outputs.first??.layers.count == layers.count else { return }
                     contradicts = holders.isEmpty || parent.isUsed(besides: child.id, in: live)

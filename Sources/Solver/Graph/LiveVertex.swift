@@ -51,6 +51,8 @@ struct LiveVertex: Sendable {
     var twins: [VertexID] = []
     var isKeyWanted = false
     var isResultWanted = false
+    /// Whether its result is wanted only to start its branch early; it may turn out that nothing needs it.
+    var isSpeculative = false
     var definitionKey: CacheKey?
     /// The canonical key: what consumers' keys are made of.
     var key: CacheKey?
@@ -58,6 +60,10 @@ struct LiveVertex: Sendable {
     var result: VertexResult?
     /// While it has no result: the one that others were made of, with the nodes that hold it as a part of those.
     var traced: VertexResult?
+    /// While it has no result: the id of the run that cache hits below it derive from.
+    var assumedRun: Int64?
+    /// The runs whose files gave it its canonical key.
+    var reads = Lineage()
     /// Whether it has to run, as its record has grown from another result of some key than the rest of its build.
     var shunsRecords = false
     /// Whether an input has another result than before, so that only the key of the content counts.

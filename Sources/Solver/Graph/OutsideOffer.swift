@@ -1,3 +1,5 @@
+package import CacheMap
+
 /// A result that a cache outside the cluster has, and what it costs to fetch it or to run its step instead.
 package struct OutsideOffer: Hashable, Sendable {
     /// Running has to save this much: estimates are not better, and a result that others have seen is worth something.
@@ -14,6 +16,8 @@ package struct OutsideOffer: Hashable, Sendable {
     package var runSeconds: Double?
     /// Inputs of the step whose results the same cache has.
     package var offeredInputs: Set<LiveEdge>
+    /// The runs whose files the step read, if the cache was matched by their definitions and not by the files.
+    package var reads = Lineage()
 
     package init(
         place: String, bytes: Int64, bytesPerSecond: Double = DownloadRate.assumed, runSeconds: Double? = nil,

@@ -111,7 +111,7 @@ extension Solver {
         let isOver = if case .failed = vertex.state { true } else { vertex.state == .done }
         precondition(isOver, "\(id.digest) begins again while it is \(vertex.state)")
         if let result = vertex.result, !vertex.isSource {
-            live[id]?.traced = VertexResult(outputs: result.outputs, holders: [])
+            live[id]?.traced = VertexResult(outputs: result.outputs, holders: [], lineage: result.lineage)
         }
         live[id]?.result = nil
         live[id]?.isResultWanted = false

@@ -9,9 +9,14 @@ package import OCI
 /// its inputs stay as they are. A step that is done before its result would be here runs.
 extension Solver {
     /// A spared vertex has no offer: there is nothing to load, and it runs if somebody wants its result all the same.
-    mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: OutsideOffer?) {
-        guard let vertex = live[id], vertex.state == .lookingUp(key) else { return }
+    mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: OutsideOffer?, reads: Lineage) {
+        guard var vertex = live[id], vertex.state == .lookingUp(key) else { return }
         guard !vertex.refusesOffers else { return lookedUp(id, key, nil) }
+        if vertex.isSpeculative {
+            // The cache may have the steps below it too: it is neither loaded nor run before one of those misses.
+            (vertex.isSpeculative, vertex.isResultWanted, vertex.isKeyWanted) = (false, false, true)
+            live[id] = vertex
+        }
         guard !vertex.isResultWanted || vertex.mayHaveContentKey(in: live) else {
             guard let offer else { return lookedUp(id, key, nil) }
             effects.append(.weighed(id, offer))
@@ -32,8 +37,12 @@ extension Solver {
         live[id]?.state = .keyed
         guard vertex.key == nil else { return }
         live[id]?.key = key
+        assume(reads, above: id)
         wakeConsumers(of: id)
     }
+
+    /// Whether a vertex's result is wanted only to start its branch early.
+    package func isSpeculative(_ id: VertexID) -> Bool { live[id]?.isSpeculative == true }
 
     /// Loads the result of a cache that a run was preferred to: the run has failed, and may have been the worse choice.
     ///
@@ -142,15 +151,16 @@ extension LiveEdge {
 extension Solver.View {
     /// The vertex and all that it is made of, inputs before those that take them.
     ///
-    /// What the vertices in `known` are made of is left out.
+    /// What the vertices in `known` are made of is left out, unless they have another key by now.
     package static func lineage(
-        of id: VertexID, in solver: Solver, beyond known: Set<VertexID> = []
+        of id: VertexID, in solver: Solver, beyond known: [VertexID: CacheKey] = [:]
     ) -> [Solver.View] {
         var seen: Set<VertexID> = [id]
         var stack = [id]
         while let next = stack.popLast() {
             for input in solver.live[next]?.inputs ?? [] where seen.insert(input.vertex).inserted {
-                if !known.contains(input.vertex) { stack.append(input.vertex) }
+                let key = known[input.vertex]
+                if key == nil || key != solver.live[input.vertex]?.key { stack.append(input.vertex) }
             }
         }
         // A vertex comes to the graph after its inputs.

@@ -21,11 +21,13 @@ extension Solver {
 
     mutating func lookedUp(_ id: VertexID, _ key: CacheKey, _ record: FoundRecord?) {
         guard let vertex = live[id], vertex.state == .lookingUp(key) else { return }
-        if let record = record?.without(vertex.distrusted) {
+        if var record = record?.without(vertex.distrusted), assume(record, for: id) {
             live[id]?.key = record.canonicalKey
             if let definitionKey = vertex.definitionKey, definitionKey != key {
-                effects.append(.alias(definitionKey, canonicalKey: record.canonicalKey, record.result))
+                record.reads = vertex.reads
+                effects.append(.alias(definitionKey, record))
             }
+            live[id]?.reads = record.reads
             settle(id, record.result, record.result.holders.first.map { .cached(at: $0) })
             return
         }
@@ -48,7 +50,7 @@ extension Solver {
     mutating func startBranches(below id: VertexID) {
         // All below was looked at from above, and nothing between there and here is an input of it.
         if live[id]?.branchesBegun == requestCount {
-            for input in live[id]?.inputs ?? [] { demandResult(input.vertex) }
+            for input in live[id]?.inputs ?? [] { demandResult(input.vertex, speculatively: true) }
             return
         }
         var only = id
@@ -64,7 +66,9 @@ extension Solver {
                 continue
             }
             guard next == id || vertex.state == .idle else { continue }
-            for input in vertex.inputs where !seen.contains(input.vertex) { demandResult(input.vertex) }
+            for input in vertex.inputs where !seen.contains(input.vertex) {
+                demandResult(input.vertex, speculatively: true)
+            }
             stack += vertex.consumers
         }
     }
@@ -98,7 +102,11 @@ extension Solver {
         for (id, known) in descent.contradicts ? [] : descent.ancestors {
             if live[id]?.result == nil { live[id]?.traced = known } else { live[id]?.result = known }
         }
-        if vertex.traced?.hasLayers(of: result) == false { forgetDescendants(of: vertex.id) }
+        let run = vertex.key.flatMap { result.lineage[$0] }
+        if vertex.traced?.hasLayers(of: result) == false || vertex.assumedRun.map({ $0 != run?.id }) == true {
+            forgetDescendants(of: vertex.id)
+        }
+        live[vertex.id]?.assumedRun = nil
         live[vertex.id]?.traced = nil
         live[vertex.id]?.shunsRecords = false
         return result

@@ -11,8 +11,10 @@ extension Solver {
         queue.append(id)
     }
 
-    mutating func demandResult(_ id: VertexID) {
+    mutating func demandResult(_ id: VertexID, speculatively: Bool = false) {
+        if !speculatively { live[id]?.isSpeculative = false }
         guard live[id]?.isResultWanted == false, live[id]?.result == nil else { return }
+        live[id]?.isSpeculative = speculatively
         live[id]?.isResultWanted = true
         queue.append(id)
     }
@@ -83,13 +85,21 @@ extension Solver {
     /// Keys stay known: each input is passed once, however often the vertex is woken.
     mutating func definitionTerms(of vertex: LiveVertex) -> [CacheKeyAlgebra.InputTerm]? {
         var known = vertex.inputsKeyed
-        while known < vertex.inputs.count, live[vertex.inputs[known].vertex]?.key != nil { known += 1 }
+        // Nothing is looked up below a step that ignores the cache until that has run: older results derive from older runs.
+        let mustRun = { (input: LiveVertex?) in
+            !vertex.ignoresCache && input?.ignoresCache == true && input?.result == nil
+        }
+        while known < vertex.inputs.count, let input = live[vertex.inputs[known].vertex], input.key != nil,
+            !mustRun(input)
+        {
+            known += 1
+        }
         live[vertex.id]?.inputsKeyed = known
         guard known == vertex.inputs.count else {
-            if !vertex.hasDemandedKeys {
-                live[vertex.id]?.hasDemandedKeys = true
-                for input in vertex.inputs { demandKey(input.vertex) }
+            for input in vertex.hasDemandedKeys ? vertex.inputs[known...known] : vertex.inputs[...] {
+                if mustRun(live[input.vertex]) { demandResult(input.vertex) } else { demandKey(input.vertex) }
             }
+            live[vertex.id]?.hasDemandedKeys = true
             return nil
         }
         return vertex.inputs.compactMap { input in
@@ -113,6 +123,8 @@ extension Solver {
         guard found.count == wanted else { return }
         live[vertex.id]?.state = .digesting
         noteInputs(of: vertex)
+        let reads = inputLineages(of: vertex).reads
+        live[vertex.id]?.reads = reads
         live[vertex.id]?.contentDigests = [:]
         effects += found.map { .digestContent(vertex.id, input: $0.0, $0.1, $0.2) }
     }
@@ -182,6 +194,7 @@ extension Solver {
         noteInputs(of: vertex)
         let rest = restOfSegment(from: vertex.id)
         let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
+        let (lineage, reads) = inputLineages(of: vertex)
         effects.append(
             .run(
                 Assignment(
@@ -190,7 +203,7 @@ extension Solver {
                     sideInputs: rest.dropFirst().flatMap { live[$0]?.sideEdges ?? [] }.compactMap(available),
                     ignoresCache: vertex.ignoresCache || vertex.shunsRecords
                         || vertex.resultsLost > Self.resultsSoughtMax,
-                    seeksDevices: vertex.seeksDevices)))
+                    seeksDevices: vertex.seeksDevices, lineage: lineage, reads: reads)))
         if case .offered(let seconds) = vertex.fallback { effects.append(.limit(vertex.id, seconds: seconds)) }
     }
 

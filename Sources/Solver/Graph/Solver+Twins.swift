@@ -11,7 +11,9 @@ extension Solver {
     mutating func takesResultOfTwin(_ vertex: LiveVertex, _ key: CacheKey) -> Bool {
         guard vertex.ignoresCache else { return false }
         if let id = uncachedRuns[key] { precondition(live[id] != nil, "\(id.digest) is gone and stands for \(key)") }
-        guard let id = uncachedRuns[key], id != vertex.id, let twin = live[id] else {
+        guard let id = uncachedRuns[key], id != vertex.id, let twin = live[id],
+            inputLineages(of: twin).inherited.agrees(with: inputLineages(of: vertex).inherited)
+        else {
             uncachedRuns[key] = vertex.id
             return false
         }

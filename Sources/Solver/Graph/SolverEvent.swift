@@ -19,7 +19,11 @@ package enum SolverEvent: Sendable {
     /// No node has the record; a cache outside the cluster has the result.
     case offered(VertexID, key: CacheKey, OutsideOffer)
     /// Nobody has the result; caches outside the cluster have all that is made of it.
-    case spared(VertexID, key: CacheKey)
+    ///
+    /// `reads` as in `OutsideOffer`.
+    case spared(VertexID, key: CacheKey, reads: Lineage = Lineage())
+    /// These keys were refreshed or revoked, here or at another node.
+    case invalidated([Invalidation])
     case contentDigested(VertexID, input: Int, Digest)
     /// The vertex was given to a node.
     case placed(VertexID, on: PeerID)
@@ -62,8 +66,8 @@ package enum SolverEffect: Hashable, Sendable {
     case limit(VertexID, seconds: Double)
     /// Nobody wants the vertex's run any more: stop it.
     case cancel(VertexID)
-    /// The record of `key` is found under `alias` too.
-    case alias(CacheKey, canonicalKey: CacheKey, VertexResult)
+    /// The record is found under this key too, as long as its `reads` are valid.
+    case alias(CacheKey, FoundRecord)
     /// A build has come to a vertex that others have: show it what the vertex has shown so far.
     case joined(VertexID, build: BuildID)
     /// A vertex waits for an equal one: it shows what that one shows.

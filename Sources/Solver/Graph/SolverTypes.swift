@@ -38,10 +38,13 @@ package struct VertexResult: Hashable, Sendable {
     package var outputs: [LayerChain?]
     /// Nodes known to have all layers; the first one is asked first.
     package var holders: [PeerID]
+    /// The runs that it derives from.
+    package var lineage: Lineage
 
-    package init(outputs: [LayerChain?], holders: [PeerID]) {
+    package init(outputs: [LayerChain?], holders: [PeerID], lineage: Lineage = Lineage()) {
         self.outputs = outputs
         self.holders = holders
+        self.lineage = lineage
     }
 
     /// The tree at an edge that leads out of this vertex; nil when there is none.
@@ -52,11 +55,17 @@ package struct VertexResult: Hashable, Sendable {
 package struct FoundRecord: Hashable, Sendable {
     package var canonicalKey: CacheKey
     package var result: VertexResult
+    /// For a record under an alias: the runs whose files the step read, and for which alone the alias is valid.
+    package var reads: Lineage
 
-    package init(canonicalKey: CacheKey, result: VertexResult) {
+    package init(canonicalKey: CacheKey, result: VertexResult, reads: Lineage = Lineage()) {
         self.canonicalKey = canonicalKey
         self.result = result
+        self.reads = reads
     }
+
+    /// All runs that the hit relies on.
+    package var lineage: Lineage { Lineage(merging: [result.lineage, reads]) }
 }
 
 /// How a vertex came to its result.
@@ -99,6 +108,10 @@ package struct Assignment: Hashable, Sendable {
     package var ignoresCache: Bool
     /// Whether a node that lacks an optional device is to give the vertex back.
     package var seeksDevices: Bool
+    /// The runs that the result will derive from, besides its own.
+    package var lineage = Lineage()
+    /// The runs that the aliases rely on (`FoundRecord.reads`).
+    package var reads = Lineage()
 
     /// A tree that has to be on the executor.
     package struct Input: Hashable, Sendable {

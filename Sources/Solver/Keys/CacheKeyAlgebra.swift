@@ -6,7 +6,7 @@ internal import SwiftProtobuf
 /// Derives cache keys: digests that are equal on every node for the same work on the same inputs.
 package enum CacheKeyAlgebra {
     /// Raised when what a key covers changes, so that nodes of different versions never share wrong records.
-    private static let version: UInt8 = 1
+    private static let version: UInt8 = 2
 
     private enum Label: UInt8 {
         case definition = 1

@@ -110,8 +110,8 @@ final class SimulatedHome {
             job?.isStopped = true
             job?.withdraw?()
         case .completed(let id, _, _): jobs[id] = nil
-        case .alias(let alias, let key, _):
-            if let record = node.store.record(of: key) { node.store.add(record, as: [alias]) }
+        case .alias(let alias, let found):
+            if let record = node.store.record(of: found.canonicalKey) { node.store.add(record, as: [alias]) }
         case .fulfilled(let build, _, let tree): end(build, .success(tree))
         case .buildFailed(let build, _, let failure): end(build, .failure(failure))
         // No cache outside the cluster offers anything here, and nobody watches.

@@ -18,18 +18,27 @@ struct CopyCall: Sendable {
     private static let refusalsMax = 8
     /// A step's description may be a whole script.
     private static let nameCharactersMax = 4_096
+    /// Runs that all aliases of one offer may name, about 200 KB.
+    private static let aliasRunsMax = 4_096
 
     let dialer: any PeerDialer
     let taker: PeerID
 
     /// A record as it is offered.
-    static func offer(_ record: CacheRecord, aliases: [CacheKey]) -> Peerbuild_Peer_V1_CopyOffer {
-        .with {
+    static func offer(
+        _ record: CacheRecord, aliases: [(alias: CacheKey, reads: Lineage)]
+    ) -> Peerbuild_Peer_V1_CopyOffer {
+        // The offer has to fit into one message. An alias that is left out costs the taker's builds a content digest.
+        var runs = 0
+        let aliases = aliases.prefix(CopyTaker.aliasesMax).prefix {
+            runs += $0.reads.runs.count
+            return runs <= aliasRunsMax
+        }
+        return .with {
             $0.key = Data(record.key.digest.bytes)
-            $0.aliases = aliases.prefix(CopyTaker.aliasesMax).map { Data($0.digest.bytes) }
-            $0.record = PeerMessage.record(
-                FoundRecord(
-                    canonicalKey: record.canonicalKey, result: VertexResult(outputs: record.outputs, holders: [])))
+            $0.aliases = aliases.map { Data($0.alias.digest.bytes) }
+            $0.aliasReads = aliases.map { Data($0.reads.encoded) }
+            $0.record = PeerMessage.record(FoundRecord(record, holders: []))
             $0.created = record.created
             $0.lastUsed = record.lastUsed
             $0.cost = record.cost

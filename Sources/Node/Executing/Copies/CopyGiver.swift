@@ -111,7 +111,7 @@ package actor CopyGiver {
                 tally.left -= 1
             }
         }
-        let offers = try page.map { CopyCall.offer($0, aliases: try stores.records.aliases(of: $0.key)) }
+        let offers = try page.map { CopyCall.offer($0, aliases: try stores.records.aliasesWithReads(of: $0.key)) }
         let hints = await digests.holders(of: page.map(\.key))
         plan = CopyPlan(
             zip(page, hints).map { .init(anchor: Self.anchor(of: $0), hinted: $1 + (given[$0.key]?.keepers ?? [])) },

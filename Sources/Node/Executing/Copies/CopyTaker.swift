@@ -56,12 +56,17 @@ package struct CopyTaker: Sendable {
         let found = try PeerMessage.record(offer.record)
         // With the giver's times: a copy of something old must not outlast what this node uses.
         let now = UnixTime.now() / 1_000_000_000
-        let record = CacheRecord(
+        var record = CacheRecord(
             key: CacheKey(try PeerMessage.digest(offer.key)), canonicalKey: found.canonicalKey,
             outputs: found.result.outputs, created: min(max(0, offer.created), now),
             lastUsed: min(max(0, offer.lastUsed), now), cost: offer.cost.isFinite ? max(0, offer.cost) : 0,
             description: offer.name)
-        let aliases = try offer.aliases.map { CacheKey(try PeerMessage.digest($0)) }
+        record.lineage = found.result.lineage
+        // The giver has not heard of the invalidation yet; there is nothing to keep.
+        guard record.key != record.canonicalKey || records.isValid(found) else { return .init() }
+        let aliases = try zip(offer.aliases, offer.aliasReads).map {
+            (CacheKey(try PeerMessage.digest($0)), try PeerMessage.lineage($1))
+        }
         let held = HeldLayers(stores.snapshots)
         defer { held.release() }
         var answer = Peerbuild_Peer_V1_CopyAnswer()
@@ -102,15 +107,18 @@ package struct CopyTaker: Sendable {
     }
 
     /// Stores and announces what this node lacks of a record; a result that it has under one of the keys stays.
-    private func keep(_ record: CacheRecord, _ aliases: [CacheKey]) async throws {
-        let unknown = try aliases.filter { try !stores.records.contains($0) }
-        guard records.local(record.key) != nil, let own = try stores.records.record(for: record.key) else {
-            try stores.records.store(record, aliases: unknown)
-            return await digests.add(
-                ([record.key] + unknown).map { MapEntry(key: $0, cost: record.cost, lastUsed: record.lastUsed) })
+    private func keep(_ record: CacheRecord, _ aliases: [(CacheKey, Lineage)]) async throws {
+        var key = record.key
+        if records.local(key) != nil, let own = try stores.records.record(for: key) {
+            key = own.key
+            if own.lastUsed < record.lastUsed { try stores.records.touch(key, at: record.lastUsed) }
+        } else {
+            try stores.records.store(record)
+            await digests.add([MapEntry(key: key, cost: record.cost, lastUsed: record.lastUsed)])
         }
-        if own.lastUsed < record.lastUsed { try stores.records.touch(own.key, at: record.lastUsed) }
-        for alias in unknown { try await records.add(alias: alias, to: own.key) }
+        for (alias, reads) in aliases where records.local(alias) == nil {
+            try await records.add(alias: alias, reads: reads, to: key)
+        }
     }
 
     private struct NoRoom: Error, CustomStringConvertible {

@@ -59,7 +59,7 @@ package final class HomeCopies: Sendable {
     /// Whether a node keeps all of the batch now.
     private func give(_ batch: LoneResults.Batch) async -> Bool {
         let offers = batch.keys.compactMap { key -> Peerbuild_Peer_V1_CopyOffer? in
-            guard let record = try? store.record(for: key), let aliases = try? store.aliases(of: key) else {
+            guard let record = try? store.record(for: key), let aliases = try? store.aliasesWithReads(of: key) else {
                 return nil
             }
             var offer = CopyCall.offer(record, aliases: aliases)

@@ -1,7 +1,10 @@
 internal import CacheExchange
+internal import CacheMap
 internal import ClusterModel
+internal import Executing
 internal import Images
 internal import OCI
+internal import Peers
 internal import Ports
 internal import Solver
 internal import Synchronization
@@ -21,7 +24,6 @@ actor CacheImports {
         let place: String
         let reader: any CacheReader
         let found: FoundCache
-        let matches: CacheMatches
         /// When the highest layer of each tree was made, by the tree's name.
         let times: [Digest: Int64]
 
@@ -29,7 +31,6 @@ actor CacheImports {
             self.place = place
             self.reader = reader
             self.found = found
-            matches = CacheMatches(found.config)
             var times: [Digest: Int64] = [:]
             for record in found.config.records.indices {
                 for result in found.results(ofRecord: record) {
@@ -55,6 +56,8 @@ actor CacheImports {
         let layers: [(Descriptor, Digest)]
         /// When each layer was made.
         let times: [Int64?]
+        /// When the step ended; a step with an empty layer has a later time than the highest layer.
+        let created: Int64?
 
         var diffIDs: [Digest] { layers.map(\.1) }
     }
@@ -66,32 +69,35 @@ actor CacheImports {
     private let places: [Place]
     private let keys: VertexKeys
     private let loader: ImageLoader
+    private let fetcher: LayerFetcher
+    private let invalidations: Invalidations
     private let progress: BuildProgress
     /// What the places have, once they were read.
     private let caches = Promise<[Cache]>()
     private var offers: [VertexID: [Int: Offer]] = [:]
+    /// The runs that the offered results derive from.
+    private var lineages: [VertexID: Lineage] = [:]
     /// When the wait for sources ends, once a step has waited.
     private var sourcesDeadline: ContinuousClock.Instant?
     /// Vertices whose offered result could not be loaded: they run.
     private var failed: Set<VertexID> = []
-    /// The records of each cache that stand for outputs of vertices with a key: no look-up needs more than those of its
-    /// inputs.
-    private var settled: [LiveEdge: [Set<Int>]] = [:]
-    private let settledIDs = Mutex<Set<VertexID>>([])
-    /// Vertices that a cache knows and has no result of.
-    private var knownOnly: Set<VertexID> = []
+    /// For each cache, the vertices that were matched so far: a look-up needs only the matches of its inputs.
+    private var lookups: [CacheLookup] = []
+    private let matched = Mutex<[VertexID: CacheKey]>([:])
+    /// Vertices that a cache knows and has no result of, with the runs whose files they read there.
+    private var knownOnly: [VertexID: Lineage] = [:]
     /// What builds want, as it was found last, and after which requests and failures that was.
     private var wanted: (requests: Int, failures: Int, vertices: Set<VertexID>)?
 
-    init(_ places: [Place], keys: VertexKeys, loader: ImageLoader, progress: BuildProgress) {
+    init(_ places: [Place], keys: VertexKeys, node: HomeParts, progress: BuildProgress) {
         self.places = places
         self.keys = keys
-        self.loader = loader
+        (loader, fetcher, invalidations) = (node.pushes.push.loader, node.fetcher, node.solver.records.invalidations)
         self.progress = progress
     }
 
-    /// Vertices whose inputs need not be shown again.
-    nonisolated var settledVertices: Set<VertexID> { settledIDs.withLock(\.self) }
+    /// Vertices whose inputs need not be shown again, as long as they have these keys.
+    nonisolated var matchedVertices: [VertexID: CacheKey] { matched.withLock(\.self) }
 
     /// Whether it is known what the places have.
     nonisolated var isRead: Bool { caches.outcome != nil }
@@ -118,44 +124,64 @@ actor CacheImports {
         caches.fulfil(found.sorted { $0.0 < $1.0 }.flatMap(\.1))
     }
 
-    /// What a cache has that has all wanted outputs of the last vertex of `lineage`, which has all that it is made of, as far
-    /// as that is not settled.
-    func offer(_ lineage: [Solver.View]) async -> OutsideOffer? {
+    /// The result that a cache has for the last vertex of `lineage`, whose key is `key`.
+    ///
+    /// `lineage` has all that the vertex is made of, as far as that is not matched yet. Results are passed over if they
+    /// derive from a step that was refreshed since, or if `admits` refuses their runs.
+    func offer(
+        _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool
+    ) async -> OutsideOffer? {
         guard let wanted = lineage.last, !wanted.inputs.isEmpty, !failed.contains(wanted.id),
             let caches = try? await caches.value, !caches.isEmpty
         else { return nil }
-        let known = await self.known(lineage)
-        let all = caches.indices.map { index in
-            Self.records(of: known, in: caches[index].matches) { self.settled[$0]?[index] }
-        }
-        settle(known.map(\.view), all)
-        if caches.indices.contains(where: { Self.knows(wanted, all[$0]) }) { knownOnly.insert(wanted.id) }
-        for (index, cache) in caches.enumerated() {
-            let records = all[index]
-            let found = Self.offers(of: wanted, in: cache, index, records)
-            guard !found.isEmpty, found.count == wanted.wantedOutputs.count else { continue }
-            offers[wanted.id] = found
-            let hasInput = { (edge: LiveEdge) in
-                (records[edge] ?? self.settled[edge]?[index] ?? []).contains {
-                    Self.offer($0, in: cache, index) != nil
-                }
+        await match(lineage, key: key, in: caches)
+        knownOnly[wanted.id] = nil
+        for (index, (cache, lookup)) in zip(caches, lookups).enumerated() {
+            guard let match = lookup.vertices[wanted.id], !wanted.wantedOutputs.isEmpty,
+                wanted.wantedOutputs.allSatisfy({ match.records[$0]?.isEmpty == false }), await admits(match.lineage)
+            else { continue }
+            let found = Self.offers(of: wanted, in: cache, index, lookup)
+            guard found.count == wanted.wantedOutputs.count else {
+                knownOnly[wanted.id] = knownOnly[wanted.id] ?? match.reads
+                continue
             }
-            return OutsideOffer(
+            let created = found.values.compactMap(\.created).max()
+            guard let current = match.lineage.current(in: invalidations.table, created: created) else { continue }
+            (offers[wanted.id], lineages[wanted.id]) = (found, current)
+            let hasInput = { (edge: LiveEdge) in
+                lookup.records(of: edge).contains { Self.offer($0, in: cache, index) != nil }
+            }
+            var offer = OutsideOffer(
                 place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
                 offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
+            offer.reads = match.reads
+            return offer
         }
         return nil
     }
 
-    private func settle(_ views: [Solver.View], _ records: [[LiveEdge: Set<Int>]]) {
-        let views = views.filter { $0.key != nil }
-        for view in views {
-            for output in view.knownOutputs {
-                let edge = LiveEdge(vertex: view.id, output: output)
-                settled[edge] = records.map { $0[edge] ?? [] }
+    /// Matches the last vertex of `lineage`, and those above it that are new or have another key by now.
+    private func match(_ lineage: [Solver.View], key: CacheKey, in caches: [Cache]) async {
+        if lookups.isEmpty { lookups = caches.map { CacheLookup($0.found) } }
+        let views = Dictionary(lineage.map { ($0.id, $0) }) { first, _ in first }
+        let held = HeldLayers(loader.snapshots)
+        defer { held.release() }
+        for view in lineage {
+            let isLast = view.id == lineage.last?.id
+            guard isLast || view.key == nil || matched.withLock({ $0[view.id] }) != view.key else { continue }
+            let inputs = views.inputs(of: view)
+            var known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)
+            // Files that a step reads come from other nodes only if a cache has that operation at all.
+            if lookups.contains(where: { lookup in
+                known.operations.contains { lookup.matches.has($0.record(output: 0)) }
+            }) {
+                known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories) { [fetcher] in
+                    try? await fetcher.hold($0, in: held)
+                }
             }
+            for index in lookups.indices { lookups[index].add(view, key: isLast ? key : view.key, known) }
+            matched.withLock { $0[view.id] = view.key }
         }
-        settledIDs.withLock { $0.formUnion(views.map(\.id)) }
     }
 
     /// Bytes that have to come of the highest layers of trees: a step makes one on top of each.
@@ -168,31 +194,33 @@ actor CacheImports {
         return own.values.reduce(0, &+)
     }
 
-    /// The keys of vertices; without those of settled ones, unless `graph` has all that they are made of.
-    private func known(
-        _ graph: [Solver.View], isWhole: Bool = false
-    ) async -> [(view: Solver.View, keys: VertexKeys.Keys)] {
+    /// The keys of the vertices of a whole graph.
+    private func known(_ graph: [Solver.View]) async -> [(view: Solver.View, keys: VertexKeys.Keys)] {
         let views = Dictionary(graph.map { ($0.id, $0) }) { first, _ in first }
-        let settled = settledVertices
         var known: [(view: Solver.View, keys: VertexKeys.Keys)] = []
-        for view in graph where isWhole || !settled.contains(view.id) {
+        for view in graph {
             let inputs = views.inputs(of: view)
             known.append((view, await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)))
         }
         return known
     }
 
+    /// For a vertex that a cache knows without its result, the runs whose files it read there; nil for other vertices.
+    func reads(ofKnown id: VertexID) -> Lineage? { knownOnly[id] }
+
     /// Whether a cache has the results of all that is made of a vertex, so that nobody will want its own.
     ///
     /// Caches of `mode=min` and those in images know the steps of other stages, and have no results of them. `graph` has
     /// all vertices of the builds as they stand; it is asked until the sources of `build` are read, and again after further
     /// requests.
+    ///
+    /// - Returns: the runs whose files the vertex read in that cache; nil if its result is needed.
     func spares(
         _ id: VertexID, for build: BuildID, after requests: Int, in graph: @Sendable () async -> [Solver.View]
-    ) async -> Bool {
-        guard knownOnly.contains(id), let caches = try? await caches.value else { return false }
+    ) async -> Lineage? {
+        guard let reads = knownOnly[id], let caches = try? await caches.value else { return nil }
         if let wanted, wanted.requests == requests, wanted.failures == failed.count {
-            return !wanted.vertices.contains(id)
+            return wanted.vertices.contains(id) ? nil : reads
         }
         var views = await graph()
         // What another build's client still sends is no reason to wait.
@@ -200,72 +228,44 @@ actor CacheImports {
             let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesPatience
             sourcesDeadline = deadline
             guard ContinuousClock.now < deadline, (try? await Task.sleep(for: Self.sourcesPeriod)) != nil else {
-                return false
+                return nil
             }
             views = await graph()
         }
-        guard !views.contains(where: \.isUnreadSource) else { return false }
+        guard !views.contains(where: \.isUnreadSource) else { return nil }
         let failures = failed.count
-        let found = wanted(of: await known(views, isWhole: true), from: caches)
+        let found = wanted(of: await known(views), from: caches)
         wanted = (requests, failures, found)
-        return !found.contains(id)
-    }
-
-    private static func knows(_ view: Solver.View, _ records: [LiveEdge: Set<Int>]) -> Bool {
-        !view.wantedOutputs.isEmpty
-            && view.wantedOutputs.allSatisfy { records[LiveEdge(vertex: view.id, output: $0)]?.isEmpty == false }
+        return found.contains(id) ? nil : reads
     }
 
     /// The vertices whose results it takes to give the builds theirs, with those that the caches have.
     private func wanted(
         of known: [(view: Solver.View, keys: VertexKeys.Keys)], from caches: [Cache]
     ) -> Set<VertexID> {
-        let records = caches.map { Self.records(of: known, in: $0.matches) }
+        let lookups = caches.map { Self.lookup(known, in: $0) }
         var wanted = Set(known.filter(\.view.isTarget).map(\.view.id))
         for (view, _) in known.reversed() where view.result == nil && wanted.contains(view.id) {
             let isThere = caches.indices.contains {
-                Self.offers(of: view, in: caches[$0], $0, records[$0]).count == view.wantedOutputs.count
+                Self.offers(of: view, in: caches[$0], $0, lookups[$0]).count == view.wantedOutputs.count
             }
             if !isThere || failed.contains(view.id) { wanted.formUnion(view.inputs.map(\.vertex)) }
         }
         return wanted
     }
 
-    /// The records of a cache that stand for each output; `settled` has those of vertices that are not in `known`.
-    private static func records(
-        of known: [(view: Solver.View, keys: VertexKeys.Keys)], in matches: CacheMatches,
-        _ settled: (LiveEdge) -> Set<Int>? = { _ in nil }
-    ) -> [LiveEdge: Set<Int>] {
-        var records: [LiveEdge: Set<Int>] = [:]
-        for (view, keys) in known {
-            for output in view.knownOutputs {
-                records[LiveEdge(vertex: view.id, output: output)] = keys.operations.reduce(into: Set<Int>()) {
-                    all, key in
-                    let inputs = zip(view.inputs, key.inputs).enumerated().map { index, input -> [CacheMatches.Term] in
-                        var terms = [
-                            CacheMatches.Term(
-                                selector: input.1.selector?.description ?? "",
-                                records: records[input.0] ?? settled(input.0) ?? [])
-                        ]
-                        for content in keys.contents[index] ?? [] {
-                            terms.append(.init(records: matches.roots(content)))
-                        }
-                        return terms
-                    }
-                    all.formUnion(matches.records(key.record(output: output), inputs: inputs))
-                }
-            }
-        }
-        return records
+    /// Matches a whole graph with a cache.
+    private static func lookup(_ known: [(view: Solver.View, keys: VertexKeys.Keys)], in cache: Cache) -> CacheLookup {
+        known.reduce(into: CacheLookup(cache.found)) { $0.add($1.view, key: nil, $1.keys) }
     }
 
     /// The wanted outputs of a vertex that a cache has.
     private static func offers(
-        of view: Solver.View, in cache: Cache, _ index: Int, _ records: [LiveEdge: Set<Int>]
+        of view: Solver.View, in cache: Cache, _ index: Int, _ lookup: CacheLookup
     ) -> [Int: Offer] {
         var found: [Int: Offer] = [:]
         for output in view.wantedOutputs {
-            let places = records[LiveEdge(vertex: view.id, output: output)] ?? []
+            let places = lookup.records(of: LiveEdge(vertex: view.id, output: output))
             found[output] = places.sorted().lazy.compactMap { offer($0, in: cache, index) }.first
         }
         return found
@@ -277,7 +277,7 @@ actor CacheImports {
             let layers = result.layers.compactMap { blob in blob.diffID.map { (blob, $0) } }
             guard layers.count == result.layers.count else { continue }
             let times = zip(result.layers, Cache.names(of: result.layers)).map { cache.times[$1] ?? $0.created }
-            return Offer(cache: index, layers: layers, times: times)
+            return Offer(cache: index, layers: layers, times: times, created: result.created)
         }
         return nil
     }
@@ -296,21 +296,21 @@ actor CacheImports {
     /// `VertexKeys` learns on the way what content the results of the caches grew from, as nobody has it here.
     func results(in graph: [Solver.View]) async -> [VertexID: [Int: Result]] {
         guard let caches = try? await caches.value, !caches.isEmpty else { return [:] }
-        let known = await self.known(graph, isWhole: true)
+        let known = await self.known(graph)
         var results: [VertexID: [Int: Result]] = [:]
         var seen: Set<VertexID> = []
         for (index, cache) in caches.enumerated() {
-            let records = Self.records(of: known, in: cache.matches)
+            let lookup = Self.lookup(known, in: cache)
             for (view, keys) in known where !view.inputs.isEmpty && !seen.contains(view.id) {
-                let places = view.wantedOutputs.flatMap { records[LiveEdge(vertex: view.id, output: $0)] ?? [] }
-                let found = Self.offers(of: view, in: cache, index, records)
+                let places = view.wantedOutputs.flatMap { lookup.records(of: LiveEdge(vertex: view.id, output: $0)) }
+                let found = Self.offers(of: view, in: cache, index, lookup)
                 // A step that ran may have made something else.
                 guard !places.isEmpty, view.result == nil || view.isMade(of: found.mapValues(\.diffIDs)) else {
                     continue
                 }
                 seen.insert(view.id)
                 await self.keys.learn(
-                    cache.matches.contents(of: places, inputs: keys.operations.first?.inputs ?? []), of: view.id)
+                    lookup.matches.contents(of: places, inputs: keys.operations.first?.inputs ?? []), of: view.id)
                 guard view.result == nil, !found.isEmpty, !failed.contains(view.id) else { continue }
                 offers[view.id] = found
                 results[view.id] = found.mapValues {
@@ -342,7 +342,7 @@ actor CacheImports {
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain
             }
-            return (VertexResult(outputs: chains, holders: [node]), place, bytes)
+            return (VertexResult(outputs: chains, holders: [node], lineage: lineages[id] ?? Lineage()), place, bytes)
         } catch {
             failed.insert(id)
             guard !Task.isCancelled else { return nil }
@@ -352,9 +352,4 @@ actor CacheImports {
             return nil
         }
     }
-}
-
-extension Solver.View {
-    /// Outputs that somebody takes, or may take later.
-    fileprivate var knownOutputs: Set<Int> { wantedOutputs.union(vertex.madeOutputs) }
 }

@@ -27,6 +27,9 @@ struct CacheMatches: Sendable {
         places = Dictionary(grouping: config.records.indices) { config.records[$0].digest }
     }
 
+    /// Whether any record has this digest, whatever its inputs.
+    func has(_ digest: Digest) -> Bool { places[digest] != nil }
+
     /// The records of a digest that depends on nothing: a source, or content.
     func roots(_ digest: Digest) -> Set<Int> {
         Set((places[digest] ?? []).filter { config.records[$0].inputs.isEmpty })

@@ -36,7 +36,7 @@ extension HomeParts {
                 name: option.attributes["ref"] ?? option.attributes["src"] ?? option.type,
                 open: { try stores.reader(of: CacheTarget(importing: option)) })
         }
-        return CacheImports(places, keys: keys, loader: pushes.push.loader, progress: progress)
+        return CacheImports(places, keys: keys, node: self, progress: progress)
     }
 
     /// Checks a `--cache-to`, before anything runs for it.

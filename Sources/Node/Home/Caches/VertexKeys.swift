@@ -26,7 +26,8 @@ actor VertexKeys {
     private let snapshots: SnapshotStore
     private let session: (any ClientSession)?
     private var operations: [VertexID: [BuildKitKey]] = [:]
-    private var contents: [VertexID: [Int: Digest]] = [:]
+    /// By input, each with the id of the tree that was read: an input may get another result.
+    private var contents: [VertexID: [Int: (tree: Digest, digest: Digest)]] = [:]
     /// What caches say of inputs whose trees are not here.
     private var learned: [VertexID: [Int: Set<Digest>]] = [:]
 
@@ -50,7 +51,7 @@ actor VertexKeys {
             keys.operations = await findOperations(of: view.vertex)
             operations[view.id] = keys.operations
         }
-        var digests = contents[view.id] ?? [:]
+        var digests = (contents[view.id] ?? [:]).filter { [nil, $0.value.tree].contains(trees[$0.key]?.chain.id) }
         for (index, input) in (keys.operations.first?.inputs ?? []).enumerated() where digests[index] == nil {
             guard let read = input.content, let tree = trees[index] else { continue }
             var part: LayerChain? = tree.chain
@@ -60,10 +61,11 @@ actor VertexKeys {
             }
             guard let part else { continue }
             digests[index] = await digest(read, of: part, isDirectoryOfClient: directories.contains(index))
+                .map { (tree.chain.id, $0) }
         }
         contents[view.id] = digests
         keys.contents = (learned[view.id] ?? [:]).mapValues { $0.sorted() }
-            .merging(digests.mapValues { [BuildKitKey.record(ofContent: $0)] }) { $1 }
+            .merging(digests.mapValues { [BuildKitKey.record(ofContent: $0.digest)] }) { $1 }
         return keys
     }
 

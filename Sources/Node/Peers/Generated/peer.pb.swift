@@ -104,6 +104,69 @@ package nonisolated struct Peerbuild_Peer_V1_Record: Sendable {
 
   package var holders: [UInt64] = []
 
+  /// The runs that the result derives from, and those that the alias which found it relies on (`Lineage.encoded`).
+  package var lineage: Data = Data()
+
+  package var reads: Data = Data()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "invalidations": apply these invalidations, or compare your table with mine.
+package nonisolated struct Peerbuild_Peer_V1_InvalidationRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var entries: [Peerbuild_Peer_V1_InvalidationRequest.Entry] = []
+
+  /// One per bucket of the sender's table.
+  package var checksums: [UInt64] = []
+
+  /// The sender has dropped all entries up to this generation.
+  package var horizon: Int64 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Entry: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var key: Data = Data()
+
+    package var generation: Int64 = 0
+
+    /// Absent for a revocation.
+    package var holder: UInt64 {
+      get {_holder ?? 0}
+      set {_holder = newValue}
+    }
+    /// Returns true if `holder` has been explicitly set.
+    package var hasHolder: Bool {self._holder != nil}
+    /// Clears the value of `holder`. Subsequent reads from it will return its default value.
+    package mutating func clearHolder() {self._holder = nil}
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _holder: UInt64? = nil
+  }
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_InvalidationResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// The buckets whose checksums differ.
+  package var buckets: [UInt32] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -171,6 +234,9 @@ package nonisolated struct Peerbuild_Peer_V1_CopyOffer: Sendable {
   package var key: Data = Data()
 
   package var aliases: [Data] = []
+
+  /// For each alias, as in `Record`.
+  package var aliasReads: [Data] = []
 
   package var record: Peerbuild_Peer_V1_Record {
     get {_record ?? Peerbuild_Peer_V1_Record()}
@@ -642,6 +708,28 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   package var debuggable: Bool {
     get {_storage._debuggable}
     set {_uniqueStorage()._debuggable = newValue}
+  }
+
+  /// As in `Record`, without the step's own run.
+  package var lineage: Data {
+    get {_storage._lineage}
+    set {_uniqueStorage()._lineage = newValue}
+  }
+
+  package var reads: Data {
+    get {_storage._reads}
+    set {_uniqueStorage()._reads = newValue}
+  }
+
+  /// The lowest generation of the result. With `refreshes`, the result invalidates all older ones.
+  package var generation: Int64 {
+    get {_storage._generation}
+    set {_uniqueStorage()._generation = newValue}
+  }
+
+  package var refreshes: Bool {
+    get {_storage._refreshes}
+    set {_uniqueStorage()._refreshes = newValue}
   }
 
   /// What later vertices of the segment read and that exists already.
@@ -1669,7 +1757,7 @@ nonisolated extension Peerbuild_Peer_V1_Chain: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Record"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}canonical_key\0\u{1}outputs\0\u{1}holders\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}canonical_key\0\u{1}outputs\0\u{1}holders\0\u{2}%lineage\0\u{1}reads\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1680,6 +1768,8 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
       case 1: try { try decoder.decodeSingularBytesField(value: &self.canonicalKey) }()
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.outputs) }()
       case 3: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
+      case 40: try { try decoder.decodeSingularBytesField(value: &self.lineage) }()
+      case 41: try { try decoder.decodeSingularBytesField(value: &self.reads) }()
       default: break
       }
     }
@@ -1695,6 +1785,12 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
     if !self.holders.isEmpty {
       try visitor.visitPackedFixed64Field(value: self.holders, fieldNumber: 3)
     }
+    if !self.lineage.isEmpty {
+      try visitor.visitSingularBytesField(value: self.lineage, fieldNumber: 40)
+    }
+    if !self.reads.isEmpty {
+      try visitor.visitSingularBytesField(value: self.reads, fieldNumber: 41)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1702,6 +1798,122 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
     if lhs.canonicalKey != rhs.canonicalKey {return false}
     if lhs.outputs != rhs.outputs {return false}
     if lhs.holders != rhs.holders {return false}
+    if lhs.lineage != rhs.lineage {return false}
+    if lhs.reads != rhs.reads {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_InvalidationRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".InvalidationRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0\u{1}checksums\0\u{1}horizon\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
+      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.checksums) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.horizon) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.entries.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 1)
+    }
+    if !self.checksums.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.checksums, fieldNumber: 2)
+    }
+    if self.horizon != 0 {
+      try visitor.visitSingularInt64Field(value: self.horizon, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_InvalidationRequest, rhs: Peerbuild_Peer_V1_InvalidationRequest) -> Bool {
+    if lhs.entries != rhs.entries {return false}
+    if lhs.checksums != rhs.checksums {return false}
+    if lhs.horizon != rhs.horizon {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_InvalidationRequest.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_InvalidationRequest.protoMessageName + ".Entry"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}generation\0\u{1}holder\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
+      case 2: try { try decoder.decodeSingularInt64Field(value: &self.generation) }()
+      case 3: try { try decoder.decodeSingularFixed64Field(value: &self._holder) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.key.isEmpty {
+      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 1)
+    }
+    if self.generation != 0 {
+      try visitor.visitSingularInt64Field(value: self.generation, fieldNumber: 2)
+    }
+    try { if let v = self._holder {
+      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 3)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_InvalidationRequest.Entry, rhs: Peerbuild_Peer_V1_InvalidationRequest.Entry) -> Bool {
+    if lhs.key != rhs.key {return false}
+    if lhs.generation != rhs.generation {return false}
+    if lhs._holder != rhs._holder {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_InvalidationResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".InvalidationResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}buckets\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedUInt32Field(value: &self.buckets) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.buckets.isEmpty {
+      try visitor.visitPackedUInt32Field(value: self.buckets, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_InvalidationResponse, rhs: Peerbuild_Peer_V1_InvalidationResponse) -> Bool {
+    if lhs.buckets != rhs.buckets {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1829,7 +2041,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".CopyOffer"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{4}g\u{1}bytes_max\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{4}!alias_reads\0\u{4}F\u{1}bytes_max\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1844,6 +2056,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.lastUsed) }()
       case 6: try { try decoder.decodeSingularDoubleField(value: &self.cost) }()
       case 7: try { try decoder.decodeSingularStringField(value: &self.name) }()
+      case 40: try { try decoder.decodeRepeatedBytesField(value: &self.aliasReads) }()
       case 110: try { try decoder.decodeSingularInt64Field(value: &self.bytesMax) }()
       default: break
       }
@@ -1876,6 +2089,9 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
     if !self.name.isEmpty {
       try visitor.visitSingularStringField(value: self.name, fieldNumber: 7)
     }
+    if !self.aliasReads.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.aliasReads, fieldNumber: 40)
+    }
     if self.bytesMax != 0 {
       try visitor.visitSingularInt64Field(value: self.bytesMax, fieldNumber: 110)
     }
@@ -1885,6 +2101,7 @@ nonisolated extension Peerbuild_Peer_V1_CopyOffer: SwiftProtobuf.Message, SwiftP
   package static func ==(lhs: Peerbuild_Peer_V1_CopyOffer, rhs: Peerbuild_Peer_V1_CopyOffer) -> Bool {
     if lhs.key != rhs.key {return false}
     if lhs.aliases != rhs.aliases {return false}
+    if lhs.aliasReads != rhs.aliasReads {return false}
     if lhs._record != rhs._record {return false}
     if lhs.created != rhs.created {return false}
     if lhs.lastUsed != rhs.lastUsed {return false}
@@ -2545,7 +2762,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{2}\u{10}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2561,6 +2778,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _hasSession_p: Bool = false
     var _group: String = String()
     var _debuggable: Bool = false
+    var _lineage: Data = Data()
+    var _reads: Data = Data()
+    var _generation: Int64 = 0
+    var _refreshes: Bool = false
     var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
     var _movable: Bool = false
     var _shunned: [UInt64] = []
@@ -2592,6 +2813,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _hasSession_p = source._hasSession_p
       _group = source._group
       _debuggable = source._debuggable
+      _lineage = source._lineage
+      _reads = source._reads
+      _generation = source._generation
+      _refreshes = source._refreshes
       _prefetch = source._prefetch
       _movable = source._movable
       _shunned = source._shunned
@@ -2630,7 +2855,11 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 10: try { try decoder.decodeSingularBoolField(value: &_storage._ignoresCache) }()
         case 11: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
         case 12: try { try decoder.decodeSingularStringField(value: &_storage._group) }()
+        case 40: try { try decoder.decodeSingularBytesField(value: &_storage._lineage) }()
         case 41: try { try decoder.decodeSingularBoolField(value: &_storage._debuggable) }()
+        case 42: try { try decoder.decodeSingularBytesField(value: &_storage._reads) }()
+        case 43: try { try decoder.decodeSingularInt64Field(value: &_storage._generation) }()
+        case 44: try { try decoder.decodeSingularBoolField(value: &_storage._refreshes) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
@@ -2687,8 +2916,20 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._group.isEmpty {
         try visitor.visitSingularStringField(value: _storage._group, fieldNumber: 12)
       }
+      if !_storage._lineage.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._lineage, fieldNumber: 40)
+      }
       if _storage._debuggable != false {
         try visitor.visitSingularBoolField(value: _storage._debuggable, fieldNumber: 41)
+      }
+      if !_storage._reads.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._reads, fieldNumber: 42)
+      }
+      if _storage._generation != 0 {
+        try visitor.visitSingularInt64Field(value: _storage._generation, fieldNumber: 43)
+      }
+      if _storage._refreshes != false {
+        try visitor.visitSingularBoolField(value: _storage._refreshes, fieldNumber: 44)
       }
       if !_storage._prefetch.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 60)
@@ -2736,6 +2977,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
         if _storage._group != rhs_storage._group {return false}
         if _storage._debuggable != rhs_storage._debuggable {return false}
+        if _storage._lineage != rhs_storage._lineage {return false}
+        if _storage._reads != rhs_storage._reads {return false}
+        if _storage._generation != rhs_storage._generation {return false}
+        if _storage._refreshes != rhs_storage._refreshes {return false}
         if _storage._prefetch != rhs_storage._prefetch {return false}
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}

@@ -1,23 +1,33 @@
-import Foundation
-import RegistryFixtures
-import Synchronization
+internal import Foundation
+internal import Synchronization
 
 /// GitHub's cache service as its clients know it, with the blob storage behind it.
 ///
 /// Entries are reserved, uploaded, finished, and never written twice; the newest with a prefix is found.
-final class GitHubCacheServer: Sendable {
-    struct Entry {
-        var key: String
-        var bytes: [UInt8] = []
+package final class GitHubCacheServer: Sendable {
+    package struct Entry {
+        package var key: String
+        package var bytes: [UInt8] = []
         var blocks: [String: [UInt8]] = [:]
         var isDone = false
     }
 
-    let entries = Mutex<[Entry]>([])
+    /// May write the caches of the main branch.
+    package static let token: String = {
+        let claims = #"{"ac":"[{\"Scope\":\"refs/heads/main\",\"Permission\":3}]"}"#
+        let payload = Data(claims.utf8).base64EncodedString().replacing("=", with: "").replacing("+", with: "-")
+        return "e30.\(payload.replacing("/", with: "_")).sig"
+    }()
 
-    func answer(_ request: LoopbackHTTPServer.Request) -> LoopbackHTTPServer.Response {
+    private let entries = Mutex<[Entry]>([])
+
+    package init() {}
+
+    package var stored: [Entry] { entries.withLock(\.self) }
+
+    package func answer(_ request: LoopbackHTTPServer.Request) -> LoopbackHTTPServer.Response {
         if request.target.hasPrefix("/blob/") { return blob(request) }
-        guard request.header("Authorization") == "Bearer \(GitHubCacheTests.token)",
+        guard request.header("Authorization") == "Bearer \(Self.token)",
             let question = try? JSONSerialization.jsonObject(with: Data(request.body)) as? [String: Any],
             let key = question["key"] as? String, question["version"] is String, let host = request.header("Host")
         else { return .init(401) }

@@ -1,0 +1,115 @@
+package import ClusterModel
+internal import OCI
+
+/// The statement that all runs of a cache key before a generation are obsolete, with everything derived from them.
+package struct Invalidation: Hashable, Sendable {
+    package var key: CacheKey
+    /// A hybrid logical clock in Unix nanoseconds (`InvalidationTable.nextGeneration`).
+    package var generation: Int64
+    /// The node that made the replacement after `--no-cache`; nil for a revocation, which has no replacement.
+    package var holder: PeerID?
+
+    package init(key: CacheKey, generation: Int64, holder: PeerID?) {
+        self.key = key
+        self.generation = generation
+        self.holder = holder
+    }
+}
+
+/// The newest invalidation of each cache key.
+///
+/// Every node has a replica; replicas converge whatever the order of merges.
+package struct InvalidationTable: Sendable {
+    /// Entries beyond which the oldest quarter is dropped; the table then takes about 8 MB.
+    package static let capacityDefault = 65_536
+    /// Anti-entropy compares one checksum per bucket, and sends the buckets that differ.
+    package static let bucketCount = 256
+
+    private let capacity: Int
+    private var entries: [CacheKey: Invalidation] = [:]
+    /// The XOR of the hashes of each bucket's entries.
+    package private(set) var checksums = [UInt64](repeating: 0, count: bucketCount)
+    /// Entries up to this generation were dropped, after the records that they invalidate were deleted.
+    package private(set) var horizon: Int64
+    private var newest: Int64
+
+    /// An empty table that ignores invalidations up to `horizon`.
+    package init(horizon: Int64 = 0, capacity: Int = capacityDefault) {
+        self.capacity = capacity
+        self.horizon = horizon
+        newest = horizon
+    }
+
+    /// Whether no key was ever invalidated.
+    package var isEmpty: Bool { newest == 0 }
+
+    /// The newest invalidation of a key.
+    package subscript(key: CacheKey) -> Invalidation? { entries[key] }
+
+    /// Whether none of the runs was invalidated.
+    package func isValid(_ lineage: Lineage) -> Bool {
+        entries.isEmpty || lineage.runs.allSatisfy { $0.generation >= entries[$0.key]?.generation ?? 0 }
+    }
+
+    /// A generation above all known ones, even if this node's clock is behind.
+    ///
+    /// `now` is in Unix nanoseconds. `jitter` is random: it separates nodes that count on from the same generation.
+    package func nextGeneration(now: Int64, jitter: UInt16) -> Int64 {
+        max(now, min(newest, .max - 1 - Int64(jitter)) + 1 + Int64(jitter))
+    }
+
+    /// Adds invalidations, and returns those that are newer than the table's.
+    package mutating func merge(_ invalidations: [Invalidation]) -> [Invalidation] {
+        invalidations.filter { entry in
+            guard entry.generation > horizon, entry.generation > entries[entry.key]?.generation ?? 0 else {
+                return false
+            }
+            if let old = entries.updateValue(entry, forKey: entry.key) { toggle(old) }
+            toggle(entry)
+            newest = max(newest, entry.generation)
+            return true
+        }
+    }
+
+    private mutating func toggle(_ entry: Invalidation) {
+        let seed = entry.key.digest.bytes.suffix(8).reduce(0) { $0 << 8 | UInt64($1) }
+        var hash = SplitMix64(seed: seed ^ UInt64(bitPattern: entry.generation))
+        checksums[Self.bucket(of: entry.key)] ^= hash.next()
+    }
+
+    private static func bucket(of key: CacheKey) -> Int { Int(key.digest.bytes[0]) }
+
+    /// The buckets in which another replica's `checksums` differ from this one's.
+    package func buckets(differingFrom other: [UInt64]) -> [Int] {
+        zip(checksums, other).enumerated().filter { $0.element.0 != $0.element.1 }.map(\.offset)
+    }
+
+    /// The entries of some buckets, in ascending order of keys.
+    package func entries(in buckets: Set<Int>) -> [Invalidation] {
+        entries.values.filter { buckets.contains(Self.bucket(of: $0.key)) }.sorted { $0.key < $1.key }
+    }
+
+    /// The horizon that brings the table back within its capacity; the current one while it fits.
+    package var horizonForCapacity: Int64 {
+        guard entries.count > capacity else { return horizon }
+        return entries.values.map(\.generation).sorted()[entries.count - capacity * 3 / 4 - 1]
+    }
+
+    /// Whether this replica has the newest entry that a peer with that horizon dropped.
+    ///
+    /// If not, the node was away for so long that it missed invalidations which nobody can tell it any more.
+    package func reaches(_ horizon: Int64) -> Bool {
+        horizon <= self.horizon || entries.values.contains { $0.generation == horizon }
+    }
+
+    /// Drops the entries up to a generation, once the caller has deleted the records that they invalidate.
+    package mutating func compact(to horizon: Int64) {
+        guard horizon > self.horizon else { return }
+        for entry in entries.values.filter({ $0.generation <= horizon }) {
+            toggle(entry)
+            entries[entry.key] = nil
+        }
+        self.horizon = horizon
+        newest = max(newest, horizon)
+    }
+}

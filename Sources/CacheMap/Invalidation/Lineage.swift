@@ -1,0 +1,100 @@
+package import ClusterModel
+internal import OCI
+
+/// The runs of steps that a result derives from: its own run, and those of all inputs that its cache key names by key.
+///
+/// A cache key names a step, not one of its runs. The lineage lets a build check that its results derive from one run of
+/// each step, and lets a node check that none of those runs was invalidated (`InvalidationTable`).
+package struct Lineage: Hashable, Sendable {
+    /// One execution of a step.
+    package struct Run: Hashable, Sendable {
+        /// The `id` of a file operation, whose runs are interchangeable: equal inputs give equal files.
+        package static let deterministic: Int64 = 0
+        /// The `id` of a run that a remote cache mentions without its result.
+        package static let remote: Int64 = 1
+
+        package var key: CacheKey
+        /// The newest invalidation of the key that preceded the run; 0 if there was none.
+        package var generation: Int64
+        /// Tells the runs of one key apart: the end of the run in Unix nanoseconds, which remote caches preserve.
+        package var id: Int64
+
+        package init(key: CacheKey, generation: Int64 = 0, id: Int64) {
+            self.key = key
+            self.generation = generation
+            self.id = id
+        }
+    }
+
+    /// One run per key, in ascending order of keys.
+    package private(set) var runs: [Run] = []
+
+    /// The lineage of a result that no step made, such as an image.
+    package init() {}
+
+    /// Of several runs of one key the oldest generation is kept, so that an invalidation of any of them applies.
+    package init(_ runs: [Run]) {
+        for run in runs.sorted(by: { ($0.key, $0.generation, $0.id) < ($1.key, $1.generation, $1.id) })
+        where run.key != self.runs.last?.key {
+            self.runs.append(run)
+        }
+    }
+
+    /// All runs of the given lineages.
+    package init(merging parts: [Lineage]) {
+        let parts = parts.filter { !$0.runs.isEmpty }
+        self = parts.count == 1 ? parts[0] : Lineage(parts.flatMap(\.runs))
+    }
+
+    /// The run of a key; nil if the result does not derive from that step.
+    package subscript(key: CacheKey) -> Run? {
+        get {
+            let index = position(of: key)
+            return index < runs.count && runs[index].key == key ? runs[index] : nil
+        }
+        set {
+            let index = position(of: key)
+            if index < runs.count, runs[index].key == key { runs.remove(at: index) }
+            if let newValue { runs.insert(newValue, at: index) }
+        }
+    }
+
+    private func position(of key: CacheKey) -> Int {
+        var (low, high) = (0, runs.count)
+        while low < high {
+            let middle = (low + high) / 2
+            if runs[middle].key < key { low = middle + 1 } else { high = middle }
+        }
+        return low
+    }
+
+    /// Whether both name the same run of every step that they have in common.
+    package func agrees(with other: Lineage) -> Bool {
+        guard runs.count <= other.runs.count else { return other.agrees(with: self) }
+        return runs.allSatisfy { run in other[run.key].map { $0.id == run.id } ?? true }
+    }
+
+    /// The form on disk and on the wire: key, generation and id of each run, 48 bytes.
+    package var encoded: [UInt8] {
+        var writer = ByteWriter(capacity: 48 * runs.count)
+        for run in runs {
+            writer.append(contentsOf: run.key.digest.bytes)
+            writer.append(UInt64(bitPattern: run.generation))
+            writer.append(UInt64(bitPattern: run.id))
+        }
+        return writer.bytes
+    }
+
+    /// Reads `encoded`.
+    ///
+    /// - Throws: `CodecError` if the last run is truncated.
+    package init(decoding bytes: [UInt8]) throws(CodecError) {
+        var (reader, runs) = (ByteReader(bytes), [Run]())
+        while reader.remaining > 0, let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) {
+            let generation = Int64(bitPattern: try reader.read(UInt64.self))
+            let id = Int64(bitPattern: try reader.read(UInt64.self))
+            runs.append(Run(key: CacheKey(digest), generation: generation, id: id))
+        }
+        self.init(runs)
+    }
+}

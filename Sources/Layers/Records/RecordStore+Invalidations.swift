@@ -1,0 +1,109 @@
+package import CacheMap
+internal import ClusterModel
+internal import OCI
+
+/// This node's replica of the cluster's `InvalidationTable`, and the deletion of the records that it invalidates.
+extension RecordStore {
+    /// Rows that one query of a scan reads; lookups wait meanwhile.
+    private static let scanPageRows = 256
+
+    static let invalidationSchema = [
+        "ALTER TABLE records ADD COLUMN lineage BLOB",
+        "ALTER TABLE aliases ADD COLUMN reads BLOB",
+        """
+        CREATE TABLE invalidations (
+            key BLOB PRIMARY KEY CHECK (length(key) = 32), generation INTEGER NOT NULL, holder INTEGER
+        ) WITHOUT ROWID
+        """,
+        "CREATE TABLE invalidation_horizon (generation INTEGER NOT NULL)",
+        "INSERT INTO invalidation_horizon VALUES (0)",
+    ]
+
+    /// Reads the stored table.
+    package func invalidations() throws(RecordStoreError) -> InvalidationTable {
+        var table = InvalidationTable(
+            horizon: try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0)
+        _ = table.merge(
+            try rows("SELECT key, generation, holder FROM invalidations").compactMap { row in
+                guard let key = row[0].digest, let generation = row[1].integer else { return nil }
+                let holder = row[2].integer.map { PeerID(rawValue: UInt64(bitPattern: $0)) }
+                return Invalidation(key: CacheKey(key), generation: generation, holder: holder)
+            })
+        return table
+    }
+
+    /// Adds invalidations to the stored table; durable when it returns.
+    package func store(_ invalidations: [Invalidation]) throws(RecordStoreError) {
+        try changing { (connection) throws(RecordStoreError) in
+            for entry in invalidations {
+                try connection.run(
+                    """
+                    INSERT INTO invalidations VALUES (?1, ?2, ?3)
+                    ON CONFLICT (key) DO UPDATE SET generation = ?2, holder = ?3 WHERE generation < ?2
+                    """,
+                    [
+                        .blob(entry.key.digest.bytes), .integer(entry.generation),
+                        entry.holder.map { .integer(Int64(bitPattern: $0.rawValue)) } ?? .null,
+                    ])
+            }
+        }
+    }
+
+    /// Deletes the records and aliases that `table` invalidates, then the stored invalidations up to `horizon`.
+    ///
+    /// If the table does not reach that horizon, any older result may be invalid, and is deleted too. Layers stay until
+    /// garbage collection evicts them.
+    ///
+    /// - Returns: the deleted keys, aliases included; some may have a new record by now.
+    package func sweep(_ table: InvalidationTable, horizon: Int64) throws(RecordStoreError) -> [CacheKey] {
+        let createdMin = table.reaches(horizon) ? 0 : horizon / 1_000_000_000 + 1
+        // A record under the key of a build is only for that build after a failover, whatever was invalidated since.
+        let records = try invalidRows(
+            "SELECT key, lineage, created FROM records WHERE key = canonical AND lineage IS NOT NULL AND key", table,
+            createdMin)
+        let aliases = try invalidRows(
+            "SELECT alias, reads, created FROM aliases JOIN records USING (key) WHERE reads IS NOT NULL AND alias",
+            table,
+            createdMin)
+        var deleted = (records + aliases).compactMap { $0[0].digest.map(CacheKey.init) }
+        for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
+        guard !deleted.isEmpty || horizon > table.horizon else { return [] }
+        try changing { (connection) throws(RecordStoreError) in
+            // Comparing the lineage spares a row that was replaced since the scan.
+            for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
+            for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }
+            try connection.run("DELETE FROM invalidations WHERE generation <= ?", [.integer(horizon)])
+            try connection.run("UPDATE invalidation_horizon SET generation = max(generation, ?)", [.integer(horizon)])
+        }
+        return deleted
+    }
+
+    /// Key and lineage of the invalid rows of `query`, which selects key, lineage and time and ends with the key's column.
+    private func invalidRows(
+        _ query: String, _ table: InvalidationTable, _ createdMin: Int64
+    ) throws(RecordStoreError) -> [[SQLiteConnection.Value]] {
+        var (last, invalid) = (SQLiteConnection.Value.blob([0]), [[SQLiteConnection.Value]]())
+        while true {
+            let page = try rows(query + " > ? ORDER BY 1 LIMIT \(Self.scanPageRows)", [last])
+            guard let end = page.last else { return invalid }
+            last = end[0]
+            for row in page where (row[2].integer ?? 0) < createdMin || row[1].lineage.map(table.isValid) != true {
+                invalid.append([row[0], row[1]])
+            }
+        }
+    }
+}
+
+extension SQLiteConnection.Value {
+    /// An empty lineage is stored as NULL.
+    init(_ lineage: Lineage) { self = lineage.runs.isEmpty ? .null : .blob(lineage.encoded) }
+
+    /// Nil if the value is corrupt.
+    var lineage: Lineage? {
+        switch self {
+        case .null: Lineage()
+        case .blob(let bytes): try? Lineage(decoding: bytes)
+        default: nil
+        }
+    }
+}
