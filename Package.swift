@@ -323,7 +323,9 @@ let package = Package(
                 "Worker",
                 protobuf, .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ]),
-        tests("EndToEndTests", ["ClusterModel", "OCI", "RegistryFixtures"]),
+        tests(
+            "EndToEndTests",
+            ["BuildClient", "ClientProtocol", "ClusterModel", "OCI", "Provenance", "RegistryFixtures", grpcCore]),
     ],
     swiftLanguageModes: [.v6]
 )

@@ -23,6 +23,13 @@ package protocol BuildHandle: AnyObject, Sendable {
     func runFrontend(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult
+    /// Runs `body`, which serves a frontend that is not built in, and returns its result.
+    ///
+    /// Provenance attributes the definitions and images that `body` and its child tasks request to that frontend.
+    func recordingFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
+        _ body: () async throws -> BuildResult
+    ) async throws -> BuildResult
     /// Executes what the reference needs.
     func evaluate(_ reference: BuildReference) async throws
     /// Reads a file of the reference's tree; `range` is in bytes.

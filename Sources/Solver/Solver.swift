@@ -235,12 +235,16 @@ extension Vertex {
     /// A client's directory belongs to the session that its source names, so that its digest says it all. One that names
     /// none belongs to the session of the build that asks, and so does what takes a client's login. Work that ignores the
     /// cache is shared with other builds that ignore it, and with none that would have taken a record.
+    ///
+    /// As in BuildKit, `local.unique` also identifies a directory: a build whose graph includes the result of another
+    /// running build joins that build's vertex instead of reading a directory of the same name from its own client.
     fileprivate func salt(inputs: [LiveEdge], session: String) -> String {
         var marks: Set<String> = []
         for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
         if metadata.ignoreCache { marks.insert("uncached") }
         if case .source(let source) = operation.op,
-            !source.identifier.hasPrefix("docker-image://"), SourceSession(of: source) == nil
+            !source.identifier.hasPrefix("docker-image://"), SourceSession(of: source) == nil,
+            !source.identifier.hasPrefix("local://") || source.attrs["local.unique", default: ""].isEmpty
         {
             marks.insert("session:" + session)
         }

@@ -79,6 +79,8 @@ struct FrontendImageTests {
                 return
             }
             #expect(reference.id == "ref-2", "the first one is the image")
+            // Provenance attributes both the image and the definition that it sent to the frontend.
+            #expect(build.calls.count { $0 == "load for gateway.v0 example.com/frontend:1" } == 2)
             let meta = try #require(frontend.request.withLock(\.self)?.meta)
             #expect(meta.args == ["/run"] && meta.cwd == "/")
             #expect(meta.env.contains("BUILDKIT_FRONTEND_OPT_1=target=x"))

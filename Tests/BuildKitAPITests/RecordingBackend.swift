@@ -103,7 +103,18 @@ final class RecordingBuild: BuildHandle {
 
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         note("load \(definition.def.count)" + (policies.isEmpty ? "" : " \(policies.map(\.rules.count))"))
+        if let frontend = Self.frontend { note("load for \(frontend)") }
         return try await behaviour.load(self, definition)
+    }
+
+    /// The frontend that the current task serves, and its image.
+    @TaskLocal private static var frontend: String?
+
+    func recordingFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
+        _ body: () async throws -> BuildResult
+    ) async throws -> BuildResult {
+        try await Self.$frontend.withValue("\(name) \(attributes["source"] ?? "")", operation: body)
     }
 
     func runFrontend(

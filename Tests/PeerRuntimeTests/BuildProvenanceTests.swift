@@ -24,7 +24,11 @@ import Testing
             var node: String?
             var outcome: String?
         }
+        struct Run: Decodable { var metadata: Metadata }
+        struct Metadata: Decodable { var buildkit_metadata: Details }
+        struct Details: Decodable { var peerbuild_layers: [String: [String]]? }
         var buildDefinition: Definition
+        var runDetails: Run
     }
 
     private static func predicate(of result: BuildResult) throws -> Predicate {
@@ -83,6 +87,40 @@ import Testing
                 #expect(steps.map(\.outcome) == ["loaded", "executed", nil])
                 #expect(definition.externalParameters.request.locals?.map(\.name) == ["context"])
                 #expect(definition.externalParameters.request.frontend == nil)
+            }
+        }
+    }
+
+    @Test func `a cached build lists the layers of steps whose results only a peer has`() async throws {
+        let key = try ClusterKey.generate()
+        try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
+            for name in ["cold", "cached"] {
+                try await Self.withBuild(name, at: coordinator, cluster.session("s")) { build in
+                    let reference = try await build.load(try TestGraph.chain(["echo 1 > /1", "echo 2 > /2"]))
+                    try await build.evaluate(reference)
+                    let result = try await ProvenanceWriter(build: build, node: coordinator.parts).attested(
+                        BuildResult(references: .single(reference)))
+                    let layers = try Self.predicate(of: result).runDetails.metadata.buildkit_metadata.peerbuild_layers
+                    #expect(layers?.mapValues(\.count) == ["step0:0": 1, "step1:0": 2, "step2:0": 3], "\(name)")
+                }
+            }
+        }
+    }
+
+    @Test func `the result of a frontend image names that frontend and its arguments`() async throws {
+        try await TestCluster.with(1) { cluster in
+            try await Self.withBuild("b", at: cluster.nodes[0], cluster.session("s")) { build in
+                let arguments = ["source": "example.com/frontend:1", "build-arg:A": "1"]
+                let result = try await build.recordingFrontend("gateway.v0", attributes: arguments, inputs: [:]) {
+                    BuildResult(references: .single(try await build.load(try TestGraph.chain(["echo 1 > /1"]))))
+                }
+                try await build.evaluateAll(result)
+                let attested = try await ProvenanceWriter(build: build, node: cluster.nodes[0].parts).attested(result)
+                let request = try Self.predicate(of: attested).buildDefinition.externalParameters.request
+                #expect(request.frontend == "gateway.v0")
+                #expect(request.args == arguments)
             }
         }
     }

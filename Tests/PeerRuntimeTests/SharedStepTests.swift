@@ -118,6 +118,32 @@ struct SharedStepTests {
         }
     }
 
+    @Test func `a build whose graph has the directory of a running build joins it and does not read its own`()
+        async throws
+    {
+        try await TestCluster.with(1) { cluster in
+            var handles: [any BuildHandle] = []
+            for (name, unique, expected) in [("web", "u1", "web"), ("api", "u1", "web"), ("db", "u2", "db")] {
+                let directory = cluster.root + "/" + name
+                try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+                try Data(name.utf8).write(to: URL(filePath: directory + "/f"))
+                let session = DirectorySession(id: name, directory: directory, sharedKey: name)
+                let handle = try await cluster.nodes[0].builds.beginBuild(
+                    BuildRequest(reference: name, session: session))
+                handles.append(handle)
+                var graph = TestGraph()
+                let source = graph.add(
+                    .with {
+                        $0.source.identifier = "local://context"
+                        $0.source.attrs["local.unique"] = unique
+                    })
+                let reference = try await handle.load(try graph.definition(for: source))
+                #expect(try await handle.readFile(reference, path: "/f", range: nil) == Array(expected.utf8))
+            }
+            for handle in handles { await handle.abandon(reason: "done") }
+        }
+    }
+
     @Test func `a step that waits for a slot says so`() async throws {
         try await TestCluster.with(1, slots: 1) { cluster in
             let node = cluster.nodes[0]

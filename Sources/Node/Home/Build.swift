@@ -308,13 +308,20 @@ final class Build: BuildHandle {
     func runFrontend(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
-        let call = RequestLog.Call(
-            frontend: name, attributes: attributes, inputs: node.madeInputs.requests(for: inputs))
-        let result = try await requests.recording(call) {
+        try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
             try await self.untilStopped { [node] in
                 try await FrontendRun(build: self, node: node).run(name, attributes: attributes, inputs: inputs)
             }
         }
+    }
+
+    func recordingFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
+        _ body: () async throws -> BuildResult
+    ) async throws -> BuildResult {
+        let call = RequestLog.Call(
+            frontend: name, attributes: attributes, inputs: node.madeInputs.requests(for: inputs))
+        let result = try await requests.recording(call, body)
         node.madeInputs.add(result, of: call, by: request.reference)
         return result
     }

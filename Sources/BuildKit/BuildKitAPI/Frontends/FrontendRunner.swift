@@ -21,9 +21,11 @@ struct FrontendRunner: Sendable {
             // Tells a Dockerfile frontend that it has been chosen, so that it does not look for another one.
             if let line { attributes["cmdline"] = line }
             return try await Self.located(error.sources) { [attributes] in
-                try await FrontendImage(
-                    name: image, attributes: attributes, inputs: inputs, build: build, handle: handle, runner: self
-                ).run()
+                try await handle.recordingFrontend("gateway.v0", attributes: attributes, inputs: inputs) {
+                    try await FrontendImage(
+                        name: image, attributes: attributes, inputs: inputs, build: build, handle: handle, runner: self
+                    ).run()
+                }
             }
         }
     }

@@ -1,6 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
 internal import DockerfileFrontend
+internal import Executing
 internal import Images
 internal import LLB
 internal import OCI
@@ -16,6 +17,8 @@ struct ProvenanceWriter: Sendable {
     /// Whoever reads the provenance of an image has to take all of it.
     static let graphBytesMax = 8 << 20
     static let stepsMax = 10_000
+    /// Lookups of cache records at peers that are in flight at once.
+    private static let concurrentLookupsMax = 32
 
     let build: Build
     let node: HomeParts
@@ -160,7 +163,7 @@ struct ProvenanceWriter: Sendable {
             run.places[digest] = BuildRun.Place(node: vertex.node, outcome: vertex.outcome.rawValue)
         }
         let outcomes = await node.solver.outcomes(for: build.request.reference)
-        if isWhole { run.outputs = outputs(outcomes) }
+        if isWhole { run.outputs = await outputs(outcomes) }
         var journal = Journal(run: run)
         var pins: [Digest: BuildFacts.Pin] = [:]
         for (id, graph) in build.graphs {
@@ -175,15 +178,27 @@ struct ProvenanceWriter: Sendable {
         return journal
     }
 
-    /// What vertices consist of, also those that a record further on has spared, if this node knows it.
+    /// The layers of each vertex, including the vertices that the build skipped because a later one was cached.
+    ///
+    /// Peers are asked for their records only if the client requested provenance: the history record of every build has
+    /// provenance too, and must not cost a round trip per step.
     private func outputs(
         _ outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
-    ) -> [Digest: [[BuildRun.Layer]?]] {
+    ) async -> [Digest: [[BuildRun.Layer]?]] {
         guard outcomes.count <= Self.stepsMax else { return [:] }
-        return outcomes.compactMapValues { outcome in
-            (outcome.result ?? outcome.key.flatMap(node.solver.recorded))?.outputs.map { chain in
-                chain?.layers.map { BuildRun.Layer(name: $0.id, blob: $0.blob) }
+        var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
+        let missing = isAskedFor ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
+        await withTaskGroup(of: (Digest, VertexResult?).self) { group in
+            for (index, (vertex, key)) in missing.enumerated() {
+                if index >= Self.concurrentLookupsMax, let (done, result) = await group.next() {
+                    results[done] = result
+                }
+                group.addTask { (vertex, await node.solver.record(of: key)?.result) }
             }
+            for await (done, result) in group { results[done] = result }
+        }
+        return results.mapValues { result in
+            result.outputs.map { $0?.layers.map { BuildRun.Layer(name: $0.id, blob: $0.blob) } }
         }
     }
 

@@ -1,0 +1,197 @@
+internal import BuildClient
+internal import ClientProtocol
+internal import Foundation
+internal import GRPCCore
+internal import Provenance
+internal import RegistryFixtures
+internal import Synchronization
+
+/// A three-node cluster or a single buildkitd that runs histories, one at a time.
+struct BuilderUnderTest: Sendable {
+    private static let buildTimeout = Duration.seconds(120)
+
+    private let workspace: Workspace
+    private let registry: DockerRegistry
+    private let base: BaseImage
+    private let baseDigest: String
+    /// By node; the same address for all if the builder is a buildkitd.
+    private let addresses: [NodeAddress]
+    private let isCluster: Bool
+
+    /// Starts a cluster, or the given buildkitd. Steps use the host's network to reach the `StepServer`.
+    static func start(buildkitd: String?, in workspace: Workspace, registry: DockerRegistry) async throws -> Self {
+        guard let buildkitd else {
+            let cluster = try await TestCluster.start(
+                (0..<History.nodeCount).map { "n\($0)" }, in: workspace,
+                more: ["--network-mode", "host", "--http", "off"])
+            return try Self(workspace, registry, cluster.base, cluster.nodes.map(\.address), isCluster: true)
+        }
+        let socket = workspace.path + "/buildkitd.sock"
+        let daemon = try workspace.start(
+            [
+                buildkitd, "--root", workspace.path + "/buildkitd", "--addr", "unix://" + socket, "--config",
+                try workspace.write("", to: "buildkitd.toml"), "--containerd-worker=false", "--oci-worker-net=host",
+                "--otel-socket-path", workspace.path + "/otel.sock",
+            ], as: "buildkitd")
+        try await eventually("buildkitd listens", state: { daemon.errors }) { daemon.errors.contains("running server") }
+        let addresses = Array(repeating: "unix://" + socket, count: History.nodeCount)
+        return try Self(workspace, registry, try await BaseImage.make(in: workspace), addresses, isCluster: false)
+    }
+
+    private init(
+        _ workspace: Workspace, _ registry: DockerRegistry, _ base: BaseImage, _ addresses: [String], isCluster: Bool
+    ) throws {
+        struct Index: Decodable {
+            struct Manifest: Decodable { var digest: String }
+            var manifests: [Manifest]
+        }
+        let index = try workspace.text(of: base.directory + "/index.json")
+        baseDigest = try JSONDecoder().decode(Index.self, from: Data(index.utf8)).manifests[0].digest
+        self.addresses = try addresses.map { try NodeAddress(parsing: $0) }
+        (self.workspace, self.registry, self.base, self.isCluster) = (workspace, registry, base, isCluster)
+    }
+
+    /// Runs a history under a new name, so that it shares only the base image with earlier ones.
+    func run(_ history: History) async throws -> Trace {
+        let name = "h" + BuildRun.randomID().prefix(10)
+        let server = try await StepServer(history, name: name)
+        defer { try? FileManager.default.removeItem(atPath: workspace.path + server.directory) }
+        var trace = Trace()
+        do {
+            for (index, round) in history.rounds.enumerated() {
+                if let prune = round.prune { try await self.prune(prune) }
+                server.begin(round: index)
+                try await withThrowingTaskGroup(of: (Int, Trace.Outcome, [Int: Int]).self) { group in
+                    for build in round.builds { group.addTask { try await run(build, of: history, server) } }
+                    for try await (id, outcome, nodes) in group {
+                        (trace.outcomes[id], trace.nodes[id]) = (outcome, nodes)
+                    }
+                }
+            }
+        } catch {
+            try await server.stop()
+            throw error
+        }
+        try await server.stop()
+        trace.executions = server.executions
+        return trace
+    }
+
+    private func prune(_ prune: History.Round.Prune) async throws {
+        var request = Moby_Buildkit_V1_PruneRequest()
+        request.all = true
+        var targets = Set(addresses)
+        if case .node(let node) = prune {
+            targets = [addresses[node]]
+            if !isCluster { request.filter = ["description~=/begin/"] }
+        }
+        try await withThrowingTaskGroup(of: Void.self) { [request] group in
+            for address in targets {
+                group.addTask {
+                    try await NodeConnection.with(anyOf: [address]) { connection in
+                        var options = NodeConnection.options
+                        options.timeout = Self.buildTimeout
+                        try await connection.control.prune(request, options: options) { response in
+                            for try await _ in response.messages {}
+                        }
+                    }
+                }
+            }
+            try await group.waitForAll()
+        }
+    }
+
+    // MARK: Builds
+
+    /// Returns the build's id, its outcome, and the node that its progress showed for each `RUN`.
+    private func run(
+        _ build: History.Build, of history: History, _ server: StepServer
+    ) async throws -> (Int, Trace.Outcome, [Int: Int]) {
+        let output = workspace.path + server.directory + "/output\(build.id)"
+        let request = try request(for: build, of: history, server, output: output)
+        let nodes = Mutex<[Int: Int]>([:])
+        let failure: String? = try await withThrowingTaskGroup(of: String?.self) { group in
+            group.addTask {
+                do {
+                    _ = try await NodeConnection.with(anyOf: [addresses[build.node]]) { connection in
+                        try await BuildRun(request, on: connection).run { update in
+                            for name in update.vertices.map(\.name) {
+                                guard let instruction = StepServer.instruction(in: name),
+                                    let suffix = name.range(of: " @n", options: .backwards)
+                                else { continue }
+                                nodes.withLock { $0[instruction] = Int(name[suffix.upperBound...]) }
+                            }
+                        }
+                    }
+                    return nil
+                } catch let failure as BuildFailure {
+                    return failure.message
+                }
+            }
+            group.addTask {
+                try await Task.sleep(for: Self.buildTimeout)
+                return "no answer within \(Self.buildTimeout)"
+            }
+            defer { group.cancelAll() }
+            return try await group.next() ?? nil
+        }
+        let outcome: Trace.Outcome = failure.map { .failed($0) } ?? .succeeded(files(in: output + server.directory))
+        return (build.id, outcome, nodes.withLock { $0 })
+    }
+
+    private func files(in directory: String) -> Files {
+        var files: Files = [:]
+        for path in (try? FileManager.default.subpathsOfDirectory(atPath: directory)) ?? [] {
+            files[path] = (try? workspace.text(of: directory + "/" + path))?.trimmingCharacters(in: .newlines)
+        }
+        return files
+    }
+
+    private func request(
+        for build: History.Build, of history: History, _ server: StepServer, output: String
+    ) throws -> BuildRequest {
+        let context = server.directory + "/context\(build.id)"
+        try workspace.write(server.dockerfile(of: build), to: context + "/Dockerfile")
+        var places = StepPlaces()
+        for instruction in history.stages.flatMap(\.instructions) {
+            if instruction.operation == .copyContext {
+                try workspace.write("v\(build.revision(of: instruction))\n", to: context + "/" + instruction.path)
+            }
+            // The option of `peerbuild replay` that keeps a command off a node. A buildkitd ignores it.
+            guard let chosen = build.placement[instruction.id] else { continue }
+            for node in 0..<History.nodeCount where node != chosen {
+                places.add(command: ["/bin/sh", "-c", server.command(instruction, of: build)], node: "n\(node)")
+            }
+        }
+        var request = BuildRequest()
+        request.directories = ["context": workspace.path + context, "dockerfile": workspace.path + context]
+        request.sharedKey = "client\(build.id % 2)"
+        request.layouts = ["base": base.directory]
+        request.attributes = places.options
+        request.attributes["context:base"] = "oci-layout://base:latest@" + baseDigest
+        request.attributes["target"] = "s\(build.target)"
+        if !build.uncached.isEmpty {
+            let names = build.uncached.sorted().map { "s\($0)" }
+            request.attributes["no-cache"] = names.count == history.stages.count ? "" : names.joined(separator: ",")
+        }
+        request.exporters = [.init(type: "local", target: .directory(output))]
+        addCaches(of: build, tag: String(server.directory.dropFirst()), to: &request)
+        return request
+    }
+
+    private func addCaches(of build: History.Build, tag: String, to request: inout BuildRequest) {
+        func reference(_ build: Int) -> String { "\(registry.host)/cache:\(tag)-\(build)" }
+        if let source = build.cacheFrom {
+            request.cacheImports = [.init(type: "registry", attributes: ["ref": reference(source)])]
+            request.attributes["cache-imports"] = #"[{"Type":"registry","Attrs":{"ref":"\#(reference(source))"}}]"#
+        }
+        guard let export = build.cacheTo else { return }
+        if export == .inline {
+            request.cacheExports = [.init(type: "inline", attributes: [:])]
+            request.exporters.append(.init(type: "image", attributes: ["name": reference(build.id), "push": "true"]))
+        } else {
+            let mode = export.hasAllStages ? "max" : "min"
+            request.cacheExports = [.init(type: "registry", attributes: ["ref": reference(build.id), "mode": mode])]
+        }
+    }
+}

@@ -1,0 +1,142 @@
+internal import Foundation
+internal import RegistryFixtures
+internal import Synchronization
+
+/// Runs the histories of consecutive seeds, checks each against the model, and shrinks those that fail.
+final class DifferentialRun: Sendable {
+    /// Read from `PEERBUILD_DIFFERENTIAL_*`, which `scripts/differential` sets. The defaults are those of CI.
+    struct Options: Sendable {
+        var firstSeed: UInt64 = 1
+        /// Nil runs as many histories as start within `duration`.
+        var histories: Int?
+        var duration = Duration.seconds(50)
+        var features = Set(HistoryGenerator.Feature.allCases)
+        /// Builders that run histories side by side.
+        var jobs = 1
+        var buildkitd: String?
+        /// The run stops after this many violations.
+        var violationsMax = 1
+        /// Time for shrinking one history.
+        var shrinkTimeout = Duration.seconds(90)
+
+        init(environment: [String: String]) throws {
+            func value<Value>(_ name: String, _ parse: (String) -> Value?) throws -> Value? {
+                guard let text = environment["PEERBUILD_DIFFERENTIAL_" + name], !text.isEmpty else { return nil }
+                guard let value = parse(text) else {
+                    throw HarnessFailure("invalid \(name.lowercased()) '\(text)'; see scripts/differential --help")
+                }
+                return value
+            }
+            func count(_ text: String) -> Int? { Int(text).flatMap { $0 > 0 ? $0 : nil } }
+            func parseFeatures(_ text: String) -> Set<HistoryGenerator.Feature>? {
+                let features = text.split(separator: ",").map { HistoryGenerator.Feature(rawValue: String($0)) }
+                return features.contains(nil) ? nil : Set(features.compactMap(\.self))
+            }
+            firstSeed = try value("SEED") { UInt64($0) } ?? firstSeed
+            histories = try value("HISTORIES", count)
+            features = try value("FEATURES", parseFeatures) ?? features
+            jobs = try value("JOBS", count) ?? jobs
+            buildkitd = try value("BUILDKITD") { FileManager.default.isExecutableFile(atPath: $0) ? $0 : nil }
+            violationsMax = try value("VIOLATIONS", count) ?? violationsMax
+            shrinkTimeout = try value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
+        }
+    }
+
+    struct Summary: Sendable, CustomStringConvertible {
+        var histories = 0
+        var builds = 0
+        var executions = 0
+        /// Steps for which the history chose a node and the progress showed one, and those where the two agree.
+        var placements = 0
+        var placementsFollowed = 0
+        /// For each violation, the seed and the shrunk history.
+        var reports: [String] = []
+        var violations: [Violation.Requirement: Int] = [:]
+
+        var description: String {
+            let kinds = violations.map { " \($0.key.rawValue)=\($0.value)" }.sorted().joined()
+            return "differential: \(histories) histories, \(builds) builds, \(executions) executions, "
+                + "\(placementsFollowed) of \(placements) steps on the chosen node, \(reports.count) violations\(kinds)"
+        }
+    }
+
+    private let options: Options
+    private let state = Mutex((started: 0, summary: Summary()))
+    private let start = ContinuousClock.now
+
+    init(_ options: Options) { self.options = options }
+
+    func run() async throws -> Summary {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            for _ in 0..<options.jobs {
+                group.addTask { [self] in
+                    try await withWorkspace { workspace in
+                        let builder = try await BuilderUnderTest.start(
+                            buildkitd: options.buildkitd, in: workspace, registry: registry)
+                        while let seed = nextSeed() { try await check(seed, on: builder) }
+                    }
+                }
+            }
+            for try await _ in group {}
+        }
+        return state.withLock { $0.summary }
+    }
+
+    private func nextSeed() -> UInt64? {
+        state.withLock { state in
+            let isDue = state.started == 0 || start.duration(to: .now) < options.duration
+            guard options.histories.map({ state.started < $0 }) ?? isDue,
+                state.summary.violations.values.reduce(0, +) < options.violationsMax
+            else { return nil }
+            state.started += 1
+            return options.firstSeed &+ UInt64(state.started - 1)
+        }
+    }
+
+    private func check(_ seed: UInt64, on builder: BuilderUnderTest) async throws {
+        let history = HistoryGenerator.history(seed: seed, features: options.features)
+        let trace: Trace
+        do { trace = try await builder.run(history) } catch { throw HarnessFailure("seed \(seed): \(error)") }
+        let violation = BuilderModel.check(trace, of: history)
+        let followed = history.builds.flatMap { build in
+            build.placement.compactMap { instruction, node in trace.nodes[build.id]?[instruction].map { $0 == node } }
+        }
+        let summary = state.withLock { state in
+            state.summary.histories += 1
+            state.summary.builds += history.builds.count
+            state.summary.executions += trace.executions.count
+            state.summary.placements += followed.count
+            state.summary.placementsFollowed += followed.count { $0 }
+            if let violation { state.summary.violations[violation.requirement, default: 0] += 1 }
+            return state.summary
+        }
+        if summary.histories.isMultiple(of: 50) { Self.log("\(summary.histories) histories done") }
+        guard let violation else { return }
+        Self.log("seed \(seed): \(violation)")
+        let report = try await shrink(history, trace, violation, on: builder)
+        let features = options.features.map(\.rawValue).sorted().joined(separator: ",")
+        let command = "scripts/differential --seed \(seed) --histories 1 --features \(features)"
+        state.withLock { $0.summary.reports.append("seed \(seed) violates \(report)\nto repeat: \(command)") }
+    }
+
+    /// Returns the smallest history found that violates the same requirement, with its trace, as text.
+    private func shrink(
+        _ history: History, _ trace: Trace, _ violation: Violation, on builder: BuilderUnderTest
+    ) async throws -> String {
+        let deadline = ContinuousClock.now + options.shrinkTimeout
+        var last = (trace: trace, violation: violation)
+        let smallest = try await history.shrunk(while: { ContinuousClock.now < deadline }) { candidate in
+            let trace = try await builder.run(candidate)
+            guard let found = BuilderModel.check(trace, of: candidate), found.requirement == violation.requirement
+            else { return false }
+            last = (trace, found)
+            return true
+        }
+        return "\(last.violation)\n\(smallest)\nobserved:\n\(last.trace)"
+    }
+
+    /// Unbuffered, for runs that take minutes.
+    static func log(_ line: String) { FileHandle.standardError.write(Data((line + "\n").utf8)) }
+}

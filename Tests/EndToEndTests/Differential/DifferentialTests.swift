@@ -1,0 +1,21 @@
+internal import Foundation
+internal import Testing
+
+/// Guarantee G1: for any history of builds, a cluster behaves like one builder. See docs/how-to/differential-testing.md.
+///
+/// Not part of `EndToEnd`, whose time limit does not fit runs of hundreds of histories. Every build has a timeout.
+@Suite(
+    .enabled(
+        if: ProcessInfo.processInfo.environment["PEERBUILD_E2E"] == "1",
+        "end-to-end tests start real nodes as root; set PEERBUILD_E2E=1 to run them"))
+struct DifferentialTests {
+    @Test func `random histories of builds have the results and execution counts of one builder`() async throws {
+        let options = try DifferentialRun.Options(environment: ProcessInfo.processInfo.environment)
+        let summary = try await DifferentialRun(options).run()
+        for report in summary.reports { Issue.record("\(report)") }
+        DifferentialRun.log("\(summary)")
+        // Steps that share a cache mount may be kept together, but most must run where the history puts them.
+        #expect(options.buildkitd != nil || summary.placementsFollowed * 2 >= summary.placements)
+        #expect(options.buildkitd != nil || summary.histories < 5 || summary.placements > 0)
+    }
+}

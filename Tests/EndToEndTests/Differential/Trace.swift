@@ -1,0 +1,117 @@
+/// Files by path, each with one line of content.
+typealias Files = [String: String]
+
+/// Everything that a `RUN` depends on. Executions of the same action are interchangeable for a cache.
+///
+/// The input has a file from every earlier instruction of the stage, so equal actions also have equal cache keys.
+struct Action: Hashable, Sendable {
+    var instruction: Int
+    var revision: Int
+    var input: Files
+}
+
+/// One execution of a `RUN`, as the step itself reported it.
+struct Execution: Hashable, Sendable {
+    /// Position in `Trace.executions`: the order in which executions began.
+    var id: Int
+    var round: Int
+    var action: Action
+    /// The content of its output file.
+    var output: String
+    var fails = false
+    /// What its cache mount contained when it began. Each file holds the id of the execution that wrote it.
+    var mount: [String: Int] = [:]
+    /// How many executions had begun when it finished its writes; nil if it was cancelled before that.
+    var end: Int?
+
+    var hasSucceeded: Bool { end != nil && !fails }
+
+    /// The file that only this execution writes to its cache mount.
+    var marker: String { "e\(id)" }
+
+    func ended(before other: Execution) -> Bool { end.map { $0 <= other.id } ?? false }
+}
+
+/// What happened when a history ran.
+struct Trace: Sendable {
+    enum Outcome: Hashable, Sendable {
+        case succeeded(Files)
+        case failed(String)
+    }
+
+    var executions: [Execution] = []
+    /// By build.
+    var outcomes: [Int: Outcome] = [:]
+    /// The nodes on which the progress stream showed each `RUN`, by build and instruction. The model does not use them.
+    var nodes: [Int: [Int: Int]] = [:]
+
+    func hasSucceeded(_ build: History.Build) -> Bool {
+        if case .succeeded = outcomes[build.id] { true } else { false }
+    }
+
+    /// For each file of an execution's input that a `RUN` wrote, and so on recursively: the executions that could have
+    /// written it. The execution depends on one member of each group.
+    func dependencies(of execution: Execution) -> [[Execution]] {
+        var groups: [[Execution]] = []
+        var pending = execution.action.input.values.sorted()
+        var seen: Set<String> = []
+        while let output = pending.popLast() {
+            guard seen.insert(output).inserted else { continue }
+            let writers = executions[..<execution.id].filter { $0.output == output && $0.hasSucceeded }
+            if !writers.isEmpty { groups.append(writers) }
+            if writers.count == 1 { pending += writers[0].action.input.values.sorted() }
+        }
+        return groups
+    }
+}
+
+/// A difference between a trace and everything that one builder may do.
+struct Violation: Error, Hashable, Sendable, CustomStringConvertible {
+    enum Requirement: String, Sendable {
+        /// A build fails only if one of its own steps fails.
+        case failure
+        /// The output is made of one result of each step, each computed from the results before it.
+        case consistency
+        /// `--no-cache` executes its steps, and later builds never use the results that it replaced.
+        case refresh
+        /// A step whose result is in the builder's cache does not execute, and a repeated build has the same output.
+        case localCache = "local-cache"
+        /// A step whose result is in an imported cache does not execute.
+        case remoteCache = "remote-cache"
+        /// Concurrent builds execute a common step once.
+        case once
+        /// A cache mount has the writes of earlier steps, and a locked one has one user at a time.
+        case mounts
+    }
+
+    var requirement: Requirement
+    var round: Int
+    var detail: String
+
+    var description: String { "[\(requirement.rawValue)] in round \(round): \(detail)" }
+}
+
+extension Trace: CustomStringConvertible {
+    var description: String {
+        let steps = executions.map { execution in
+            let (action, mount) = (execution.action, execution.mount.mapValues { "e\($0)" })
+            let result = execution.end == nil ? "cancelled" : execution.fails ? "failed" : execution.output
+            return "e\(execution.id) in round \(execution.round): i\(action.instruction) v\(action.revision) on "
+                + Self.describe(action.input) + (mount.isEmpty ? "" : " mount " + Self.describe(mount))
+                + " -> \(result)"
+        }
+        let builds = outcomes.sorted { $0.key < $1.key }.map { build, outcome in
+            let places = (nodes[build] ?? [:]).sorted { $0.key < $1.key }.map { " i\($0.key)@n\($0.value)" }.joined()
+            switch outcome {
+            case .succeeded(let files): return "build \(build)\(places): \(Self.describe(files))"
+            case .failed(let message): return "build \(build)\(places) failed: ...\(message.suffix(300))"
+            }
+        }
+        return (steps + builds).joined(separator: "\n")
+    }
+
+    static func describe(_ files: Files) -> String {
+        let entries = files.sorted { $0.key < $1.key }.map { $0.key == $0.value ? $0.key : "\($0.key)=\($0.value)" }
+        return "{" + entries.joined(separator: " ") + "}"
+    }
+}
