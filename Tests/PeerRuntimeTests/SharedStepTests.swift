@@ -3,6 +3,7 @@ import Home
 import LLB
 import Ports
 import Solver
+import SwiftProtobuf
 import Testing
 
 @testable import Executing

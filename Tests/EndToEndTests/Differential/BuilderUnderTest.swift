@@ -109,34 +109,37 @@ struct BuilderUnderTest: Sendable {
     ) async throws -> (Int, Trace.Outcome, [Int: Int]) {
         let output = workspace.path + server.directory + "/output\(build.id)"
         let request = try request(for: build, of: history, server, output: output)
-        let nodes = Mutex<[Int: Int]>([:])
-        let failure: String? = try await withThrowingTaskGroup(of: String?.self) { group in
-            group.addTask {
-                do {
-                    _ = try await NodeConnection.with(anyOf: [addresses[build.node]]) { connection in
-                        try await BuildRun(request, on: connection).run { update in
-                            for name in update.vertices.map(\.name) {
-                                guard let instruction = StepServer.instruction(in: name),
-                                    let suffix = name.range(of: " @n", options: .backwards)
-                                else { continue }
-                                nodes.withLock { $0[instruction] = Int(name[suffix.upperBound...]) }
-                            }
-                        }
-                    }
-                    return nil
-                } catch let failure as BuildFailure {
-                    return failure.message
-                }
-            }
+        let (failure, nodes) = try await withThrowingTaskGroup(of: (String?, [Int: Int]).self) { group in
+            group.addTask { try await Self.submit(request, to: addresses[build.node]) }
             group.addTask {
                 try await Task.sleep(for: Self.buildTimeout)
-                return "no answer within \(Self.buildTimeout)"
+                return ("no answer within \(Self.buildTimeout)", [:])
             }
             defer { group.cancelAll() }
-            return try await group.next() ?? nil
+            guard let first = try await group.next() else { throw CancellationError() }
+            return first
         }
-        let outcome: Trace.Outcome = failure.map { .failed($0) } ?? .succeeded(files(in: output + server.directory))
-        return (build.id, outcome, nodes.withLock { $0 })
+        return (build.id, failure.map { .failed($0) } ?? .succeeded(files(in: output + server.directory)), nodes)
+    }
+
+    /// Returns the error of the build, if it fails, and the node of each `RUN`.
+    private static func submit(_ request: BuildRequest, to address: NodeAddress) async throws -> (String?, [Int: Int]) {
+        let nodes = Mutex<[Int: Int]>([:])
+        do {
+            _ = try await NodeConnection.with(anyOf: [address]) { connection in
+                try await BuildRun(request, on: connection).run { update in
+                    for name in update.vertices.map(\.name) {
+                        guard let instruction = StepServer.instruction(in: name),
+                            let suffix = name.range(of: " @n", options: .backwards)
+                        else { continue }
+                        nodes.withLock { $0[instruction] = Int(name[suffix.upperBound...]) }
+                    }
+                }
+            }
+            return (nil, nodes.withLock { $0 })
+        } catch let failure as BuildFailure {
+            return (failure.message, nodes.withLock { $0 })
+        }
     }
 
     private func files(in directory: String) -> Files {
