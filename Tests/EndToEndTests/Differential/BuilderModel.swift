@@ -86,17 +86,31 @@ struct BuilderModel {
             $0.round == round || (cached.contains($0.id) && !uncached.contains($0.action.instruction))
         }
         let evaluations = BuildEvaluation.all(of: build, in: history, using: allowed, producing: output)
-        guard !evaluations.isEmpty else {
-            guard let stale = BuildEvaluation.all(of: build, in: history, using: all, producing: output).first else {
-                throw violation(.consistency, "no choice of one result per step gives the output of build \(build.id)")
-            }
-            let ids = stale.choices.values.filter { !allowed.contains($0) }.map(\.id).sorted()
-            throw violation(.refresh, "build \(build.id) uses \(ids.map { "e\($0)" }), which --no-cache replaces")
-        }
+        guard !evaluations.isEmpty else { throw diagnose(build, output: output, all: all, allowed: allowed) }
         if builds.count == 1, build.cacheFrom == nil, let earlier = outputs[target(of: build)], earlier != output {
             throw violation(.localCache, "build \(build.id) repeats a build that gave \(Trace.describe(earlier))")
         }
         return evaluations
+    }
+
+    /// Says why the allowed executions do not explain an output.
+    private func diagnose(_ build: History.Build, output: Files, all: [Execution], allowed: [Execution]) -> Violation {
+        let runs = history.runs(neededBy: build.target)
+        guard let evaluation = BuildEvaluation.all(of: build, in: history, using: all, producing: output).first else {
+            return violation(
+                hasSeveralResults(within: runs) ? .invalidation : .consistency,
+                "no choice of one result per step gives the output of build \(build.id)")
+        }
+        let stale = evaluation.choices.values.filter { !allowed.contains($0) }.sorted { $0.id < $1.id }
+        // Otherwise the old result can have come from a cached step after it, from an import, or from a prune that
+        // removed only the new result.
+        let isFullyUncached = history.stages(neededBy: build.target).allSatisfy { build.uncached.contains($0.id) }
+        let isDirect =
+            stale.contains { $0.action.instruction == target(of: build).instruction }
+            && history.rounds[...round].allSatisfy { $0.prune == nil && $0.builds.allSatisfy { $0.cacheFrom == nil } }
+        return violation(
+            isFullyUncached || isDirect ? .refresh : .invalidation,
+            "build \(build.id) uses \(stale.map { "e\($0.id)" }.joined(separator: ", ")), which --no-cache replaces")
     }
 
     private func needs(_ build: History.Build, _ action: Action) -> Bool {

@@ -104,6 +104,8 @@ struct BuilderModelTests {
         scenario.build(prune: .node(0))
         let first = scenario.execute()
         scenario.output(first, second)
+        #expect(scenario.verdict == .invalidation)
+        scenario.trace.executions.removeLast()
         #expect(scenario.verdict == .consistency)
     }
 

@@ -9,6 +9,8 @@ internal import Synchronization
 /// A three-node cluster or a single buildkitd that runs histories, one at a time.
 struct BuilderUnderTest: Sendable {
     private static let buildTimeout = Duration.seconds(120)
+    /// The commands that steps use. Every export copies the base image, so it has no others.
+    private static let applets = ["sh", "wget", "grep", "mkdir", "mv", "rm"]
 
     private let workspace: Workspace
     private let registry: DockerRegistry
@@ -20,11 +22,12 @@ struct BuilderUnderTest: Sendable {
 
     /// Starts a cluster, or the given buildkitd. Steps use the host's network to reach the `StepServer`.
     static func start(buildkitd: String?, in workspace: Workspace, registry: DockerRegistry) async throws -> Self {
+        let base = try await BaseImage.make(in: workspace, applets: applets)
         guard let buildkitd else {
             let cluster = try await TestCluster.start(
                 (0..<History.nodeCount).map { "n\($0)" }, in: workspace,
                 more: ["--network-mode", "host", "--http", "off"])
-            return try Self(workspace, registry, cluster.base, cluster.nodes.map(\.address), isCluster: true)
+            return try Self(workspace, registry, base, cluster.nodes.map(\.address), isCluster: true)
         }
         let socket = workspace.path + "/buildkitd.sock"
         let daemon = try workspace.start(
@@ -35,7 +38,7 @@ struct BuilderUnderTest: Sendable {
             ], as: "buildkitd")
         try await eventually("buildkitd listens", state: { daemon.errors }) { daemon.errors.contains("running server") }
         let addresses = Array(repeating: "unix://" + socket, count: History.nodeCount)
-        return try Self(workspace, registry, try await BaseImage.make(in: workspace), addresses, isCluster: false)
+        return try Self(workspace, registry, base, addresses, isCluster: false)
     }
 
     private init(
@@ -138,7 +141,7 @@ struct BuilderUnderTest: Sendable {
             }
             return (nil, nodes.withLock { $0 })
         } catch let failure as BuildFailure {
-            return (failure.message, nodes.withLock { $0 })
+            return (StepServer.abbreviatingCommand(in: failure.message), nodes.withLock { $0 })
         }
     }
 

@@ -52,11 +52,15 @@ final class DifferentialRun: Sendable {
         /// For each violation, the seed and the shrunk history.
         var reports: [String] = []
         var violations: [Violation.Requirement: Int] = [:]
+        /// Histories in which a buildkitd violated `invalidation`, as it is known to. Their later rounds are unchecked.
+        var tolerated = 0
 
         var description: String {
             let kinds = violations.map { " \($0.key.rawValue)=\($0.value)" }.sorted().joined()
-            return "differential: \(histories) histories, \(builds) builds, \(executions) executions, "
-                + "\(placementsFollowed) of \(placements) steps on the chosen node, \(reports.count) violations\(kinds)"
+            var parts = ["\(histories) histories", "\(builds) builds", "\(executions) executions"]
+            if placements > 0 { parts.append("\(placementsFollowed) of \(placements) steps on the chosen node") }
+            if tolerated > 0 { parts.append("\(tolerated) histories with buildkitd's missing invalidation") }
+            return "differential: " + (parts + ["\(reports.count) violations\(kinds)"]).joined(separator: ", ")
         }
     }
 
@@ -99,12 +103,15 @@ final class DifferentialRun: Sendable {
         let history = HistoryGenerator.history(seed: seed, features: options.features)
         let trace: Trace
         do { trace = try await builder.run(history) } catch { throw HarnessFailure("seed \(seed): \(error)") }
-        let violation = BuilderModel.check(trace, of: history)
+        let found = BuilderModel.check(trace, of: history)
+        let isTolerated = options.buildkitd != nil && found?.requirement == .invalidation
+        let violation = isTolerated ? nil : found
         let followed = history.builds.flatMap { build in
             build.placement.compactMap { instruction, node in trace.nodes[build.id]?[instruction].map { $0 == node } }
         }
         let summary = state.withLock { state in
             state.summary.histories += 1
+            if isTolerated { state.summary.tolerated += 1 }
             state.summary.builds += history.builds.count
             state.summary.executions += trace.executions.count
             state.summary.placements += followed.count

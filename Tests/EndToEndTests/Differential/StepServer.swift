@@ -75,6 +75,14 @@ final class StepServer: Sendable {
         text.range(of: "/begin/").flatMap { Int(text[$0.upperBound...].prefix { $0 != "/" }) }
     }
 
+    /// An error message with the instruction in place of its long command.
+    static func abbreviatingCommand(in message: String) -> String {
+        guard let start = message.range(of: "set -e;"), let instruction = instruction(in: message),
+            let end = message.range(of: "exit $3", range: start.upperBound..<message.endIndex)
+        else { return message }
+        return message.replacingCharacters(in: start.lowerBound..<end.upperBound, with: "i\(instruction)")
+    }
+
     // MARK: The server's side
 
     private static func reply(

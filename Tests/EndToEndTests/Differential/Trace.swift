@@ -70,10 +70,13 @@ struct Violation: Error, Hashable, Sendable, CustomStringConvertible {
     enum Requirement: String, Sendable {
         /// A build fails only if one of its own steps fails.
         case failure
-        /// The output is made of one result of each step, each computed from the results before it.
+        /// The output is made of results of the build's steps, each computed from the results before it.
         case consistency
-        /// `--no-cache` executes its steps, and later builds never use the results that it replaced.
+        /// `--no-cache` executes its steps, and a later build of the same target gets the new result.
         case refresh
+        /// A replaced result never comes back, not even through a result that was built on it, and an output never
+        /// mixes two results of a step. This is the one requirement that buildkitd does not meet.
+        case invalidation
         /// A step whose result is in the builder's cache does not execute, and a repeated build has the same output.
         case localCache = "local-cache"
         /// A step whose result is in an imported cache does not execute.
@@ -104,7 +107,7 @@ extension Trace: CustomStringConvertible {
             let places = (nodes[build] ?? [:]).sorted { $0.key < $1.key }.map { " i\($0.key)@n\($0.value)" }.joined()
             switch outcome {
             case .succeeded(let files): return "build \(build)\(places): \(Self.describe(files))"
-            case .failed(let message): return "build \(build)\(places) failed: ...\(message.suffix(300))"
+            case .failed(let message): return "build \(build)\(places) failed: \(message)"
             }
         }
         return (steps + builds).joined(separator: "\n")

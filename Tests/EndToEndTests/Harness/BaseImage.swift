@@ -7,11 +7,13 @@ struct BaseImage: Sendable {
     /// For `--build-context`.
     var argument: String { "base=oci-layout://\(directory):latest" }
 
-    static func make(in workspace: Workspace) async throws -> BaseImage {
+    /// With `applets`, a separate image that has only these commands.
+    static func make(in workspace: Workspace, applets: [String] = []) async throws -> BaseImage {
         let repository = URL(fileURLWithPath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
             .deletingLastPathComponent().deletingLastPathComponent().path
-        let directory = workspace.path + "/base"
-        try await workspace.check([repository + "/scripts/make-base-image", directory])
+        let directory = workspace.path + (applets.isEmpty ? "/base" : "/small-base")
+        let selection = "BASE_IMAGE_APPLETS=" + applets.joined(separator: " ")
+        try await workspace.check(["env", selection, repository + "/scripts/make-base-image", directory])
         return BaseImage(directory: directory)
     }
 }
