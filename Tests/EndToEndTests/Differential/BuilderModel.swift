@@ -17,7 +17,9 @@ struct BuilderModel {
     private var local = Cache()
     /// Remote caches, by the build that exported them.
     private var exported: [Int: Cache] = [:]
-    /// Executions that `--no-cache` replaced with a result that the builder still has. No import brings them back.
+    /// Executions that `--no-cache` replaced with a result that the builder still has.
+    ///
+    /// No import brings them back.
     private var superseded: Set<Int> = []
     /// The output that a repeated build must have.
     private var outputs: [Definition: Files] = [:]

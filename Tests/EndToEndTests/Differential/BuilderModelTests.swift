@@ -1,6 +1,8 @@
 internal import Testing
 
-/// The model accepts what one builder does and rejects each kind of deviation. These tests start no process.
+/// The model accepts what one builder does and rejects each kind of deviation.
+///
+/// These tests start no process.
 struct BuilderModelTests {
     /// Writes a trace by hand, one round at a time.
     private struct Scenario {
@@ -28,7 +30,9 @@ struct BuilderModelTests {
             history.rounds.append(History.Round(prune: prune, builds: [build]))
         }
 
-        /// Executes i0, or i1 on the result of i0. The mount has the markers of `seen`, and the file of the last one.
+        /// Executes i0, or i1 on the result of i0.
+        ///
+        /// The mount has the markers of `seen`, and the file of the last one.
         @discardableResult
         mutating func execute(on first: Execution? = nil, seen: [Execution] = [], fails: Bool = false) -> Execution {
             let (id, round) = (trace.executions.count, history.rounds.count - 1)

@@ -9,7 +9,9 @@ internal import Synchronization
 /// A three-node cluster or a single buildkitd that runs histories, one at a time.
 struct BuilderUnderTest: Sendable {
     private static let buildTimeout = Duration.seconds(120)
-    /// The commands that steps use. Every export copies the base image, so it has no others.
+    /// The commands that steps use.
+    ///
+    /// Every export copies the base image, so it has no others.
     private static let applets = ["sh", "wget", "grep", "mkdir", "mv", "rm"]
 
     private let workspace: Workspace
@@ -20,7 +22,9 @@ struct BuilderUnderTest: Sendable {
     private let addresses: [NodeAddress]
     private let isCluster: Bool
 
-    /// Starts a cluster, or the given buildkitd. Steps use the host's network to reach the `StepServer`.
+    /// Starts a cluster, or the given buildkitd.
+    ///
+    /// Steps use the host's network to reach the `StepServer`.
     static func start(buildkitd: String?, in workspace: Workspace, registry: DockerRegistry) async throws -> Self {
         let base = try await BaseImage.make(in: workspace, applets: applets)
         guard let buildkitd else {

@@ -4,7 +4,9 @@ internal import Synchronization
 
 /// Runs the histories of consecutive seeds, checks each against the model, and shrinks those that fail.
 final class DifferentialRun: Sendable {
-    /// Read from `PEERBUILD_DIFFERENTIAL_*`, which `scripts/differential` sets. The defaults are those of CI.
+    /// Read from `PEERBUILD_DIFFERENTIAL_*`, which `scripts/differential` sets.
+    ///
+    /// The defaults are those of CI.
     struct Options: Sendable {
         var firstSeed: UInt64 = 1
         /// Nil runs as many histories as start within `duration`.
@@ -52,7 +54,9 @@ final class DifferentialRun: Sendable {
         /// For each violation, the seed and the shrunk history.
         var reports: [String] = []
         var violations: [Violation.Requirement: Int] = [:]
-        /// Histories in which a buildkitd violated `invalidation`, as it is known to. Their later rounds are unchecked.
+        /// Histories in which a buildkitd violated `invalidation`, as it is known to.
+        ///
+        /// Their later rounds are unchecked.
         var tolerated = 0
 
         var description: String {

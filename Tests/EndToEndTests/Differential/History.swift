@@ -41,7 +41,9 @@ struct History: Hashable, Sendable {
         case nondeterministic
     }
 
-    /// A cache mount of a `RUN`. Every execution also leaves a marker file with a name of its own there.
+    /// A cache mount of a `RUN`.
+    ///
+    /// Every execution also leaves a marker file with a name of its own there.
     struct MountUse: Hashable, Sendable {
         enum Sharing: String, Hashable, Sendable, CaseIterable {
             case shared, locked, `private`

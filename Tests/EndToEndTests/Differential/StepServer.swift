@@ -4,7 +4,9 @@ internal import RegistryFixtures
 internal import Synchronization
 
 /// An HTTP server to which every `RUN` of one history reports, so that executions are observed without trusting the
-/// builder. A step posts the files that it sees, receives its output and exit code, and reports when it has written.
+/// builder.
+///
+/// A step posts the files that it sees, receives its output and exit code, and reports when it has written.
 final class StepServer: Sendable {
     /// How long a step keeps its cache mount, so that steps which can overlap often do.
     private static let mountHoldTime = DispatchTimeInterval.milliseconds(40)

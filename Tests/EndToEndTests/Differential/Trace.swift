@@ -1,7 +1,9 @@
 /// Files by path, each with one line of content.
 typealias Files = [String: String]
 
-/// Everything that a `RUN` depends on. Executions of the same action are interchangeable for a cache.
+/// Everything that a `RUN` depends on.
+///
+/// Executions of the same action are interchangeable for a cache.
 ///
 /// The input has a file from every earlier instruction of the stage, so equal actions also have equal cache keys.
 struct Action: Hashable, Sendable {
@@ -19,7 +21,9 @@ struct Execution: Hashable, Sendable {
     /// The content of its output file.
     var output: String
     var fails = false
-    /// What its cache mount contained when it began. Each file holds the id of the execution that wrote it.
+    /// What its cache mount contained when it began.
+    ///
+    /// Each file holds the id of the execution that wrote it.
     var mount: [String: Int] = [:]
     /// How many executions had begun when it finished its writes; nil if it was cancelled before that.
     var end: Int?
@@ -42,7 +46,9 @@ struct Trace: Sendable {
     var executions: [Execution] = []
     /// By build.
     var outcomes: [Int: Outcome] = [:]
-    /// The nodes on which the progress stream showed each `RUN`, by build and instruction. The model does not use them.
+    /// The nodes on which the progress stream showed each `RUN`, by build and instruction.
+    ///
+    /// The model does not use them.
     var nodes: [Int: [Int: Int]] = [:]
 
     func hasSucceeded(_ build: History.Build) -> Bool {
@@ -50,7 +56,9 @@ struct Trace: Sendable {
     }
 
     /// For each file of an execution's input that a `RUN` wrote, and so on recursively: the executions that could have
-    /// written it. The execution depends on one member of each group.
+    /// written it.
+    ///
+    /// The execution depends on one member of each group.
     func dependencies(of execution: Execution) -> [[Execution]] {
         var groups: [[Execution]] = []
         var pending = execution.action.input.values.sorted()
