@@ -56,6 +56,7 @@ struct BuilderModel {
         // A new layer may differ from the old one in its timestamps, so steps on top of it may execute again.
         let uncached = Set(builds.flatMap(history.uncachedInstructions))
         forget(resultsOnTopOf: uncached)
+        exported = exported.mapValues { distrusting($0, after: uncached) }
         var evaluations: [Int: [BuildEvaluation]] = [:]
         for build in builds { evaluations[build.id] = try checkOutcome(of: build) }
         for execution in executions where execution.end != nil { try checkIsNeeded(execution, uncached: uncached) }
@@ -221,6 +222,17 @@ struct BuilderModel {
             cache.actions = actions.filter { export.hasAllStages || layers.contains($0.instruction) }
             cache.definitions.formUnion(layers.map { Definition(of: $0, in: build, history) })
         }
-        exported[build.id] = cache
+        let concurrent = builds.filter { $0.id != build.id }
+        exported[build.id] = distrusting(cache, after: Set(concurrent.flatMap(history.uncachedInstructions)))
+    }
+
+    /// A builder may ignore the entries of a remote cache that predate a refresh of anything that they were made from.
+    private func distrusting(_ cache: Cache, after refreshed: Set<Int>) -> Cache {
+        var cache = cache
+        cache.actions = cache.actions.filter {
+            refreshed.isDisjoint(with: history.ancestry(of: $0.instruction) { _ in true })
+        }
+        cache.definitions = cache.definitions.filter { refreshed.isDisjoint(with: $0.revisions.keys) }
+        return cache
     }
 }
