@@ -111,7 +111,7 @@ let package = Package(
         target("Gossip", ["ClusterModel"], settings: core),
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
-        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
+        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "SourcePolicies", protobuf]),
         target("DockerfileFrontend", ["LLB", "OCI", "PathPatterns"]),
         target("StepInputs", ["LLB", "OCI", "Transfer", protobuf]),
         target("Provenance", ["LLB", "OCI", protobuf]),

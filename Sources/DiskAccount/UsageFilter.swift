@@ -9,8 +9,10 @@ package struct UsageFilter: Sendable {
     /// Longest expression in bytes.
     package static let expressionBytesMax = 4096
 
-    private struct Term: Sendable {
-        enum Test: Sendable {
+    /// One condition on one field.
+    package struct Term: Sendable {
+        /// The comparison that the field's value has to pass.
+        package enum Test: Sendable {
             case present
             case absent
             case equal(String)
@@ -18,8 +20,8 @@ package struct UsageFilter: Sendable {
             case pattern(String)
         }
 
-        var field: String
-        var test: Test
+        package var field: String
+        package var test: Test
 
         /// What is absent has the empty text for inequality and patterns, as containerd has it.
         func matches(_ value: String?) -> Bool {
@@ -108,7 +110,8 @@ package struct UsageFilter: Sendable {
         }
     }
 
-    private static func terms(of expression: String) throws(UsageFilterError) -> [Term] {
+    /// Parses one expression into its terms, all of which have to match.
+    package static func terms(of expression: String) throws(UsageFilterError) -> [Term] {
         guard expression.utf8.count <= expressionBytesMax else {
             throw UsageFilterError("a filter is at most \(expressionBytesMax) bytes")
         }

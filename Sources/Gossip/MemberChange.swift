@@ -5,6 +5,11 @@ package struct MemberChange: Hashable, Sendable {
     package var kind: Kind
     package var member: Member
 
+    package init(kind: Kind, member: Member) {
+        self.kind = kind
+        self.member = member
+    }
+
     package enum Kind: String, Sendable, Hashable {
         case joined
         /// The same node came back with a higher boot id.

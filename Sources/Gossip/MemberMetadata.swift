@@ -13,6 +13,8 @@ package struct MemberMetadata: Hashable, Sendable {
     package var version: String
     /// Steps that may run at once.
     package var slots: UInt16
+    /// Decides which steps it can run.
+    package var capabilities: NodeCapabilities = []
 
     package init(
         name: String, address: PeerAddress, alternatives: [PeerAddress] = [], platforms: [String] = [],
@@ -42,6 +44,7 @@ package struct MemberMetadata: Hashable, Sendable {
         writer.appendVarint(alternatives.count)
         for alternative in alternatives { writer.append(alternative) }
         writer.append(slots)
+        writer.append(capabilities.rawValue)
         writer.append(text: version)
         writer.appendVarint(platforms.count)
         for platform in platforms { writer.append(text: platform) }
@@ -61,6 +64,7 @@ package struct MemberMetadata: Hashable, Sendable {
             alternatives.append(try reader.readAddress())
         }
         slots = try reader.read()
+        capabilities = NodeCapabilities(rawValue: try reader.read())
         version = try reader.readText("version", limit: Self.versionBytesMax)
         platforms = []
         for _ in 0..<(try reader.readVarint("platforms", limit: Self.platformsMax)) {

@@ -111,7 +111,7 @@ package struct Solver: Sendable {
         case .lost(let id, let node): lost(id, on: node)
         case .nodeLost(let node): nodeLost(node)
         case .refused(let id, let refusal): refused(id, refusal)
-        case .unplaceable(let id): unplaceable(id)
+        case .unplaceable(let id, let reason): unplaceable(id, reason)
         case .inputLost(let id, let input): inputLost(id, input)
         case .resultLost(let build, let edge): resultLost(edge, of: build)
         }

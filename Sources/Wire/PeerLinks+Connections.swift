@@ -180,6 +180,24 @@ extension PeerLinks {
         }
     }
 
+    /// The number of consecutive TCP retransmissions by peer; peers whose data is acknowledged in time are left out.
+    package func retransmissions() -> [PeerID: Int] {
+        var counts: [PeerID: Int] = [:]
+        for link in table.all {
+            let count = link.connection?.retransmissions ?? 0
+            if let peer = link.peer, count > counts[peer] ?? 0 { counts[peer] = count }
+        }
+        return counts
+    }
+
+    /// Resets all links to a peer, so that their streams fail at both ends without waiting for a timeout.
+    package func resetLinks(to peer: PeerID, reason: String) {
+        for link in table.all where link.peer == peer {
+            link.connection?.resetOnClose()
+            fail(link, .linkBroken(peer: peer, reason: reason))
+        }
+    }
+
     /// What each link is and has moved, by peer and then by age.
     package func linkReports() -> [LinkReport] {
         table.all.compactMap { $0.report(at: now) }.sorted { ($0.peer, $1.age) < ($1.peer, $0.age) }

@@ -133,7 +133,8 @@ struct PullingTests {
                 repositories: known.repositories, records: known.records,
                 claims: known.claims, fetcher: fetcher,
                 prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
-                dialer: dialer, counters: known.counters, jobs: known.jobs, logger: known.logger)
+                capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
+                logger: known.logger)
             let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, home: node.selfID), Self.noObserver)

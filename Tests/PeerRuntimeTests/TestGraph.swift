@@ -18,10 +18,10 @@ struct TestGraph {
 
     /// A shell command with the root as its output.
     ///
-    /// `reading` is another tree that it sees at `/side`, `device` one that it needs.
+    /// `reading` is another tree that it sees at `/side`, `device` one that it needs; `change` edits the operation.
     mutating func run(
         _ script: String, on root: Pb_Input, secret: String? = nil, reading side: Pb_Input? = nil,
-        device: String? = nil
+        device: String? = nil, change: (inout Pb_Op) -> Void = { _ in }
     ) -> Pb_Input {
         add(
             .with {
@@ -40,6 +40,7 @@ struct TestGraph {
                             $0.readonly = true
                         })
                 }
+                change(&$0)
                 guard let secret else { return }
                 $0.exec.mounts.append(
                     .with {

@@ -24,7 +24,9 @@ import Testing
         assignment.inputs = [Assignment.Input(chain: LayerChain([layer]), holders: holders)]
         assignment.node = node
         assignment.excluded = excluded
-        return PlacementRequest(assignment: assignment, platform: platform, segment: ["make"], staysHome: staysHome)
+        var constraints = PlacementConstraints(platform: platform)
+        if staysHome { constraints.coordinator = Self.home }
+        return PlacementRequest(assignment: assignment, constraints: constraints, segment: ["make"])
     }
 
     private func known(_ number: UInt64, _ standing: Standing = .well, running: Int = 0) -> KnownNode {
@@ -114,8 +116,7 @@ import Testing
         #expect(try question(first).peers == [peer(3)])
         let second = queue.handle(.offered(placement(1), [])).map(\.order)
         #expect(try question(second).peers == [peer(2)])
-        #expect(
-            queue.handle(.offered(placement(1), [])).map(\.order) == [.settle(PlacementDecision(node: peer(3)))])
+        #expect(try decision(queue.handle(.offered(placement(1), []))).node == peer(3))
     }
 
     @Test func `draining and suspect peers, and those of another platform, are not asked`() throws {
@@ -124,11 +125,12 @@ import Testing
         var other = known(4)
         other.platforms = [Platform(os: "linux", architecture: "arm64")]
         let wanted = try request(platform: Platform(os: "linux", architecture: "amd64"))
-        let question = try question(
-            orders(wanted, home: emulator(at: Self.home), [known(2, .draining), suspect, other]).1)
-        // It has an emulator at most, but there is nobody else.
+        var home = emulator(at: Self.home)
+        home.capabilities = NodeCapabilities(emulators: ["amd64"])
+        let question = try question(orders(wanted, home: home, [known(2, .draining), suspect, other]).1)
+        // No native node is available, so the emulator is used.
         #expect(question.asksHome && question.peers.isEmpty)
-        let found = try self.question(orders(wanted, home: emulator(at: Self.home), [known(5)]).1)
+        let found = try self.question(orders(wanted, home: home, [known(5)]).1)
         #expect(!found.asksHome && found.peers == [peer(5)])
     }
 
@@ -147,12 +149,53 @@ import Testing
     }
 
     @Test func `work that stays at home needs no question`() throws {
-        var queue = PlacementQueue(home: Self.home)
-        let first = queue.handle(.requested(placement(1), try request(staysHome: true)))
-        #expect(first.map(\.order) == [.settle(PlacementDecision(node: Self.home))])
-        let second = queue.handle(.requested(placement(2), try request(excluding: [Self.home], staysHome: true)))
-        #expect(second.map(\.order) == [.settle(nil)])
-        #expect(queue.handle(.ended(on: Self.home)) == [])
+        let wanted = try request(node: peer(2), staysHome: true)
+        let first = orders(wanted, home: known(1, .draining), [known(2)]).1
+        #expect(first == [.settle(PlacementDecision(node: Self.home, constraints: wanted.constraints))])
+        #expect(orders(try request(excluding: [Self.home], staysHome: true), [known(2)]).1 == [.settle(nil)])
+    }
+
+    @Test func `a suspect node is asked when it is the only one that qualifies`() throws {
+        var wanted = try request()
+        wanted.constraints.labels = [try #require(LabelConstraint(flag: "gpu=yes"))]
+        var suspect = known(3)
+        (suspect.isSuspect, suspect.labels) = (true, ["gpu": "yes"])
+        let asked = try question(orders(wanted, [known(2), suspect]).1)
+        #expect(asked.peers == [peer(3)])
+        #expect(!asked.asksHome)
+    }
+
+    @Test(arguments: UInt64(0)..<200)
+    func `in a random cluster, exactly the suitable nodes can get a step`(seed: UInt64) throws {
+        var random = SplitMix64(seed: seed)
+        let (native, foreign) = (Platform.host, Platform(os: "linux", architecture: "s390x"))
+        let nodes = (1...6).map { (number: UInt64) in
+            var node = known(number)
+            node.platforms = [random.next() % 4 == 0 ? foreign : native]
+            node.labels = ["zone": random.next() % 3 == 0 ? "a" : "b"]
+            node.capabilities = NodeCapabilities(
+                entitlements: random.next() % 3 == 0 ? [] : ["security.insecure"],
+                emulators: random.next() % 2 == 0 ? [] : ["s390x"])
+            return node
+        }
+        // The segment began on some node, which may not suit this step.
+        var wanted = try request(node: peer(1 + random.next() % 6), platform: foreign)
+        wanted.constraints.entitlements = ["security.insecure"]
+        wanted.constraints.labels = [try #require(LabelConstraint(flag: "zone!=a"))]
+        let allowed = nodes.filter { $0.labels["zone"] == "b" && !$0.capabilities.entitlements.isEmpty }
+        let tiers = [
+            allowed.filter { $0.platforms == [foreign] }, allowed.filter { !$0.capabilities.emulators.isEmpty },
+            allowed,
+        ]
+        let suitable = Set((tiers.first { !$0.isEmpty } ?? []).map(\.peer))
+        let chosen: [PeerID] =
+            switch try #require(orders(wanted, home: nodes[0], Array(nodes.dropFirst())).1.first) {
+            case .ask(let question): question.peers + (question.asksHome ? [Self.home] : [])
+            case .settle(let decision): decision.map { [$0.node] } ?? []
+            case .survey: []
+            }
+        #expect(suitable.isSuperset(of: chosen))
+        #expect(chosen.isEmpty == suitable.isEmpty)
     }
 
     @Test func `a vertex that comes back from a node that has none ends the process`() async {

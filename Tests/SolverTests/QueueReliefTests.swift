@@ -10,8 +10,8 @@ import Testing
     private func step(_ number: Int, shunned: [PeerID] = [], platform: Platform? = nil) -> QueueRelief.Step {
         let chain = LayerChain([LayerDescriptor(id: Digest.of([1]), bytes: 200_000_000)])
         return QueueRelief.Step(
-            number: number, since: .zero, platform: platform, inputs: [Assignment.Input(chain: chain, holders: [])],
-            shunned: shunned)
+            number: number, since: .zero, constraints: PlacementConstraints(platform: platform),
+            inputs: [Assignment.Input(chain: chain, holders: [])], shunned: shunned)
     }
 
     /// One round among nodes that answer with the load that is known of them; the steps that move, and where.
@@ -54,6 +54,18 @@ import Testing
         let steps = [step(1, shunned: [peer(6)], platform: own)]
         #expect(round(steps, peers, after: 4).isEmpty)
         #expect(round(steps, peers, after: QueueRelief.strainedSeconds) == [1: peer(8)])
+    }
+
+    @Test func `a queued step moves only to a node that satisfies its constraints`() throws {
+        var waiting = step(1)
+        waiting.constraints.entitlements = ["network.host"]
+        waiting.constraints.labels = [try #require(LabelConstraint(flag: "disk=ssd"))]
+        var peers = (2...4).map { KnownNode(peer: peer($0), slots: 1) }
+        peers[0].labels = ["disk": "ssd"]
+        peers[1].capabilities = NodeCapabilities(entitlements: ["network.host"])
+        #expect(round([waiting], peers, after: 4).isEmpty)
+        (peers[2].labels, peers[2].capabilities) = (peers[0].labels, peers[1].capabilities)
+        #expect(round([waiting], peers, after: 4) == [1: peer(4)])
     }
 
     @Test func `a home shuns a named node that it did not take, and a step that keeps coming back has to stay`() throws

@@ -90,6 +90,14 @@ import Testing
         #expect(world.failed["b1"] != nil)
     }
 
+    @Test func `a step runs without an optional device when no node has any device`() throws {
+        var world = try deviceWorld()
+        world.send(.unplaceable(try #require(world.holding.last).vertex, reason: "no devices"))
+        world.settle()
+        #expect(world.failed.isEmpty)
+        #expect(world.runs.last?.seeksDevices == false)
+    }
+
     @Test func `a step runs without an optional device after as many nodes as are asked`() throws {
         var world = try deviceWorld()
         for number in 0..<Solver.devicesSoughtMax { try refuse(&world, .node(.device), 11 + number) }

@@ -90,7 +90,7 @@ import Testing
         let optional = [Self.request("a/b=c", optional: true)]
         #expect(try catalog.edits(for: optional, entitlements: []) == DeviceEdits())
         #expect(throws: OperationError.deviceMissing("device \"a/b=c\" is not registered")) {
-            try catalog.edits(for: optional, entitlements: [DeviceCatalog.soughtEntitlement])
+            try catalog.edits(for: optional, entitlements: [], required: ["a/b=c"])
         }
     }
 

@@ -72,3 +72,11 @@ struct RegistryEndpoint: Sendable, Hashable {
         return parts.count == 4 && parts[0] == "127" && parts.allSatisfy { UInt8($0) != nil }
     }
 }
+
+extension RegistryClient {
+    /// Whether a URL, an image name or a host names this machine's loopback, which other machines do not reach.
+    package static func isLoopback(_ address: String) -> Bool {
+        let rest = address.firstRange(of: "://").map { address[$0.upperBound...] } ?? address[...]
+        return RegistryEndpoint.isLoopback(String(rest.prefix { $0 != "/" }))
+    }
+}

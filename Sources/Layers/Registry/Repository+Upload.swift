@@ -92,9 +92,6 @@ extension Repository {
         }
     }
 
-    /// Whether the registry's name means another machine at each node.
-    package var isOfThisMachine: Bool { RegistryEndpoint.isLoopback(reference.host) }
-
     private var pushScopes: [String] { ["repository:\(reference.repository):pull,push"] }
 
     private func has(_ digest: Digest, at endpoint: RegistryEndpoint, subject: String) async throws -> Bool {

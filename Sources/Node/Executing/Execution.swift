@@ -39,6 +39,8 @@ package struct Execution: Sendable {
     var leftovers: Leftovers?
     /// Nodes that the step must not be given back for while it waits for a slot; nil when it has to stay here.
     package var shunned: [PeerID]?
+    /// The requirements by which the coordinator chose this node.
+    package var constraints = PlacementConstraints()
 
     package init(
         asker: String, build: BuildID, home: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
@@ -89,13 +91,15 @@ package struct Execution: Sendable {
         case inputLost(Int)
         /// It waited for a slot and has not begun; that node has a free one. A node that drains names itself.
         case givenBack(for: PeerID)
+        /// The node does not satisfy the constraints, or lost its step network during the run; it has these capabilities.
+        case rejected(NodeCapabilities)
 
         /// What its home node may come for: results, and what a failure left behind.
         var trees: [LayerChain] {
             switch self {
             case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
             case .failed(let failure): failure.left.compactMap { $0?.chain }
-            case .inputLost, .givenBack: []
+            case .inputLost, .givenBack, .rejected: []
             }
         }
     }

@@ -69,8 +69,8 @@ package struct ExecutionParts: Sendable {
 
     /// Puts them together; nothing runs before somebody asks for it.
     package init(
-        _ settings: Settings, stores: NodeStores, steps: StepExecutor, registry: RegistryClient,
-        cluster: any PeerDialer, digests: CacheMapShell, jobs: Jobs, logger: Logger
+        _ settings: Settings, stores: NodeStores, steps: StepExecutor, capabilities: LocalCapabilities,
+        registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: Jobs, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
         disk = DiskKeeper(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
@@ -121,6 +121,7 @@ package struct ExecutionParts: Sendable {
             prefetcher: Prefetcher(fetcher, jobs: jobs), slots: slots,
             fileSlots: Slots(
                 count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax)),
-            fitness: fitness, dialer: cluster, counters: counters, jobs: jobs, logger: logger, disk: disk)
+            fitness: fitness, capabilities: capabilities, dialer: cluster, counters: counters, jobs: jobs,
+            logger: logger, disk: disk)
     }
 }

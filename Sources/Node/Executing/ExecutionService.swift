@@ -47,6 +47,7 @@ package struct ExecutionService: Sendable {
         guard request.operation.isEmpty else {
             var execution = try Self.execution(request, session)
             execution.link = link
+            execution.constraints = try PeerMessage.constraints(request.constraints)
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
@@ -151,6 +152,7 @@ package struct ExecutionService: Sendable {
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
             case .givenBack(let node): $0.givenBackFor = node.rawValue
+            case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             }
         }
     }

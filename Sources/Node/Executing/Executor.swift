@@ -31,6 +31,7 @@ package struct Executor: Sendable {
     /// everybody else waiting.
     let fileSlots: Slots
     let fitness: StepFitness
+    package let capabilities: LocalCapabilities
     let dialer: any PeerDialer
     let counters: RuntimeCounters
     let jobs: Jobs
@@ -125,7 +126,7 @@ package struct Executor: Sendable {
                 // It would fail again, and has shown its output.
                 await claim.finish(.failed(failure))
                 return .failed(failure)
-            case .failed, .inputLost, .givenBack, nil: return nil
+            case .failed, .inputLost, .givenBack, .rejected, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
@@ -165,6 +166,8 @@ package struct Executor: Sendable {
     private func run(
         _ execution: Execution, _ observer: Execution.Observer
     ) async throws -> Execution.Outcome {
+        guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
+        let admitted = clock.now
         let tally = TransferTally()
         // What it reads and makes: until its outcome is there, also while room is made for another attempt.
         let held = HeldLayers(fetcher.snapshots)
@@ -185,10 +188,13 @@ package struct Executor: Sendable {
                 return .failed(VertexFailure(text, blame: .unclear))
             } catch {
                 try Task.checkCancellation()
+                if await capabilities.lostNetwork(during: execution, since: admitted, error) { return rejection }
                 return .failed(await failure(error, of: execution))
             }
         }
     }
+
+    private var rejection: Execution.Outcome { .rejected(capabilities.node.capabilities) }
 
     /// A failure with whose fault it is: what the error leaves open an empty container tells.
     private func failure(_ error: any Error, of execution: Execution) async -> VertexFailure {
@@ -216,7 +222,8 @@ package struct Executor: Sendable {
     ) async throws -> Execution.Outcome {
         // A device may be sought at many nodes, which need no inputs to say that they lack it.
         if case .exec(let step) = execution.operation.op {
-            try steps.checkDevices(of: step, entitlements: execution.entitlements)
+            try steps.checkDevices(
+                of: step, entitlements: execution.entitlements, required: execution.constraints.devices)
         }
         var execution = execution
         let lost = try await waiting.arriving(execution) {

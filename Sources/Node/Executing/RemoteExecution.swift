@@ -71,6 +71,7 @@ package struct RemoteExecution: Sendable {
                 case .failed(let failure): return .failed(PeerMessage.failure(failure))
                 case .inputLost(let index): return .inputLost(Int(index))
                 case .givenBackFor(let node): return .givenBack(for: PeerID(rawValue: node))
+                case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
             }
@@ -111,6 +112,7 @@ package struct RemoteExecution: Sendable {
             $0.debuggable = execution.leftovers != nil
             $0.movable = execution.shunned != nil
             $0.shunned = execution.shunned?.map(\.rawValue) ?? []
+            $0.constraints = PeerMessage.constraints(execution.constraints)
             $0.hasSession_p = execution.session != nil
             $0.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)
         }

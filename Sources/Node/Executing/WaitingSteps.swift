@@ -79,9 +79,7 @@ package final class WaitingSteps: Sendable {
     func queueing<Value: Sendable>(
         _ execution: Execution, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
-        // Few nodes have a given device.
-        guard let shunned = execution.shunned, case .exec(let exec) = execution.operation.op, exec.cdiDevices.isEmpty
-        else { return try await body {} }
+        guard let shunned = execution.shunned, case .exec = execution.operation.op else { return try await body {} }
         let taker = Promise<PeerID>()
         let number = add(execution, shunned, taker)
         defer { remove(number) }
@@ -104,7 +102,7 @@ package final class WaitingSteps: Sendable {
 
     private func add(_ execution: Execution, _ shunned: [PeerID], _ taker: Promise<PeerID>) -> Int {
         var step = QueueRelief.Step(
-            number: 0, since: .zero, platform: execution.operation.placedPlatform, inputs: execution.inputs,
+            number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
             shunned: shunned, outlook: execution.outlook)
         defer { signal.yield() }
         return state.withLock { state in

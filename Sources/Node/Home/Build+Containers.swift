@@ -27,9 +27,13 @@ extension Build {
             case .ofFailure(let id): trees.append(try await failures.localTree(id, in: held, node.fetcher))
             }
         }
+        // The build may have entitlements that only other nodes allow.
+        let entitlements = request.entitlements.filter {
+            !NodeCapabilities.entitlementNames.contains($0) || node.capabilities.entitlements.contains($0)
+        }
         let container = try await node.steps.openContainer(
             wanted, trees: trees,
-            context: OperationContext(session: request.session, entitlements: request.entitlements)
+            context: OperationContext(session: request.session, entitlements: entitlements)
         ) { [containers] container in
             held.release()
             containers.remove(container)

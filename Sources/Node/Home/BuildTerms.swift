@@ -1,11 +1,13 @@
 internal import Ports
 internal import Solver
 
-/// The priority and the limit that a client gives its build; neither is part of a cache key.
+/// The priority, the limit and the constraints that a client gives its build; none is part of a cache key.
 struct BuildTerms: Hashable, Sendable {
     var priority = BuildPriority.normal
     /// `RUN` steps of the build at once in the whole cluster; nil for no limit.
     var stepsMax: Int?
+    /// Conditions on the labels of the nodes that run its `RUN` steps.
+    var labels: [LabelConstraint] = []
 
     init() {}
 
@@ -31,6 +33,14 @@ struct BuildTerms: Hashable, Sendable {
                 throw BuildError("\(origin): \"\(text)\" is no number of steps; use 1 or more, or leave it out")
             }
             stepsMax = steps
+        }
+        if let (text, origin) = value("constraint", "PEERBUILD_CONSTRAINT") {
+            for part in text.split(separator: ",") {
+                guard let label = LabelConstraint(flag: String(part)) else {
+                    throw BuildError("\(origin): \"\(part)\" is not a constraint; use KEY=VALUE or KEY!=VALUE")
+                }
+                labels.append(label)
+            }
         }
     }
 

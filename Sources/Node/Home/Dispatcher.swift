@@ -36,6 +36,10 @@ struct Dispatcher: Sendable {
         var avoided: Set<String> = []
         /// As in `Execution`.
         var shunned: [PeerID]?
+        /// As in `Execution`.
+        var constraints = PlacementConstraints()
+        /// The label constraints of each build that wants it.
+        var buildLabels: [[LabelConstraint]] = []
         /// Its priority and limit, and the build that it counts against.
         var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
         /// As in `Execution`.
@@ -55,8 +59,8 @@ struct Dispatcher: Sendable {
         case lost(PeerID)
         /// The node failed it for a reason that may not be its own.
         case refused(Refusal)
-        /// All nodes have failed it.
-        case unplaceable
+        /// No node is left for it; the text names the requirements that nodes do not meet, if any.
+        case unplaceable(String?)
         case inputLost(Int)
     }
 
@@ -65,6 +69,8 @@ struct Dispatcher: Sendable {
         case ended(Outcome)
         /// It has not begun, and that node has a free slot; or that node had it, and drains.
         case givenBack(for: PeerID)
+        /// As in `Execution.Outcome`.
+        case rejected(NodeCapabilities)
     }
 
     let placer: Placer
@@ -88,39 +94,51 @@ struct Dispatcher: Sendable {
 
     private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
-        // Nodes of an earlier version read no repositories, and the home is as near to the remote as any.
-        let isRepository = SourceIdentification.repository(of: work.vertex) != nil
-        var request = PlacementRequest(
-            assignment: work.assignment, platform: work.vertex.operation.placedPlatform, segment: work.segment,
-            staysHome: hasSecrets || isRepository)
-        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
-        var work = work
-        // Where nobody else may take the step it runs without what is optional.
-        if work.assignment.seeksDevices, !hasSecrets, !dialer.livePeers.isEmpty {
-            work.entitlements.insert(DeviceCatalog.soughtEntitlement)
+        let choices: [PlacementConstraints]
+        do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
+        var outcome = Outcome.unplaceable(nil)
+        for constraints in choices {
+            outcome = await run(work, within: constraints, placed: placed)
+            guard case .unplaceable = outcome else { break }
         }
-        let outcome = await run(work, request, placed: placed)
         guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
         return .failed(refusal.failure.keptFromOthers)
     }
 
     /// Places the vertex, and anew whenever a node gives it back from its queue.
     private func run(
-        _ work: Work, _ request: PlacementRequest, placed: @Sendable (PeerID) async -> Void
+        _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
+        var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
+        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
         let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
         var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
         var moves = StepMoves(request, avoiding: avoided)
         var work = work
-        while let decision = await place(moves.request, avoiding: avoided) {
+        var reported: [PeerID: NodeCapabilities] = [:]
+        while let decision = await place(moves.request, avoiding: avoided, reported) {
             await placed(decision.node)
             report(decision, of: work)
             work.shunned = moves.placed(on: decision.node)
+            work.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
             await placer.ended(on: decision.node)
             let free: PeerID
             switch attempt {
-            case .ended(let outcome): return outcome
+            case .ended(let outcome):
+                if decision.node != dialer.selfID, isLeftToCoordinator(work, after: outcome) {
+                    var here = PlacementConstraints()
+                    here.coordinator = dialer.selfID
+                    return await run(work, within: here, placed: placed)
+                }
+                return await explaining(outcome, of: work, wanted: constraints, reported)
+            case .rejected(let capabilities):
+                guard !Task.isCancelled else { return .lost(decision.node) }
+                // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
+                if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
+                let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
+                work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+                continue
             case .givenBack(let node): free = node
             }
             if free == decision.node {
@@ -136,15 +154,17 @@ struct Dispatcher: Sendable {
                 id: "moving from the queue of \(busy) to a free slot of \(next)", name: "", current: 0, total: 0,
                 done: true)
         }
-        return .unplaceable
+        return .unplaceable(await placer.explain(moves.request.constraints, reported: reported))
     }
 
-    private func place(_ request: PlacementRequest, avoiding avoided: [PeerID]) async -> PlacementDecision? {
-        guard !avoided.isEmpty else { return await placer.place(request) }
+    private func place(
+        _ request: PlacementRequest, avoiding avoided: [PeerID], _ reported: [PeerID: NodeCapabilities]
+    ) async -> PlacementDecision? {
+        guard !avoided.isEmpty else { return await placer.place(request, reported: reported) }
         var elsewhere = request
-        elsewhere.assignment.excluded += avoided
-        if let decision = await placer.place(elsewhere) { return decision }
-        return await placer.place(request)
+        elsewhere.constraints.excludedNodes += avoided
+        if let decision = await placer.place(elsewhere, reported: reported) { return decision }
+        return await placer.place(request, reported: reported)
     }
 
     /// Whether the work asks the client for what nobody else may hear: secrets, an agent, or a registry login.
@@ -203,6 +223,7 @@ struct Dispatcher: Sendable {
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
         execution.shunned = work.shunned
+        execution.constraints = work.constraints
         execution.outlook = work.outlook
         execution.buildPriority = work.terms.terms.priority
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
@@ -239,6 +260,7 @@ struct Dispatcher: Sendable {
         case .failed(let failure): return .ended(failed(failure, on: node))
         case .inputLost(let index): return .ended(.inputLost(index))
         case .givenBack(let free): return .givenBack(for: free)
+        case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
             if !merged {
                 await placer.ran(work.vertex.name, seconds: seconds)
@@ -283,7 +305,7 @@ extension VertexFailure {
 
 extension Pb_Op {
     /// The image of a registry that the op pulls; nil when it does something else.
-    fileprivate var imageReference: Reference? {
+    var imageReference: Reference? {
         let scheme = "docker-image://"
         guard case .source(let source) = op, source.identifier.hasPrefix(scheme) else { return nil }
         return try? Reference(parsing: String(source.identifier.dropFirst(scheme.count)))

@@ -199,7 +199,8 @@ extension Export {
 
     /// An image is made and pushed where its layers are; they do not pass through the home node.
     ///
-    /// Without a cluster key they do: other nodes do not hear the client's login.
+    /// Without a cluster key they do: other nodes do not hear the client's login. They also do for a registry on this
+    /// machine's loopback, and after a holder has failed: only this node may reach the registry.
     private func push(
         _ exporter: ExporterRequest, _ trees: [Build.Tree], _ result: BuildResult,
         _ progress: @escaping OperationContext.Progress
@@ -207,13 +208,15 @@ extension Export {
         let request = ImagePush.Request(
             build: build.request.reference, items: try Self.items(trees, result), attributes: attributes(of: exporter),
             metadata: result.metadata, isMultiPlatform: result.isMultiPlatform, session: build.request.session)
-        let holders = node.givesSecrets ? (trees.first?.tree.holders ?? []).prefix { $0 != node.dialer.selfID } : []
-        if let response = try await export(request, by: Array(holders), progress) {
-            let exporter = node.pushes.push.exporter(for: build.request.session, progress: progress)
-            let input = ExportInput(
-                items: [], metadata: request.metadata, attributes: request.attributes,
-                isMultiPlatform: request.isMultiPlatform)
-            if try await exporter.isPushed(response, as: input) { return response }
+        let input = ExportInput(
+            items: [], metadata: request.metadata, attributes: request.attributes,
+            isMultiPlatform: request.isMultiPlatform)
+        let isDelegable = try node.givesSecrets && (!input.pushesToLoopback() || node.dialer.sharesLoopback)
+        let holders = isDelegable ? (trees.first?.tree.holders ?? []).prefix { $0 != node.dialer.selfID } : []
+        do {
+            if let response = try await export(request, by: Array(holders), progress) { return response }
+        } catch let error as BuildError {
+            node.logger.info("a holder could not push an image; this node tries", metadata: ["error": "\(error)"])
         }
         let held = HeldLayers(node.snapshots)
         defer { held.release() }

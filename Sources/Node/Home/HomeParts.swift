@@ -36,6 +36,8 @@ package struct HomeParts: Sendable {
     let givesSecrets: Bool
     /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
     let steps: StepExecutor
+    let capabilities: LocalCapabilities
+    let placer: Placer
     let jobs: Jobs
     /// Makes the giver of copies for the build with a reference; nil if this node gives none.
     let resultCopies: @Sendable (String) -> HomeCopies?
@@ -62,6 +64,7 @@ package struct HomeParts: Sendable {
         self.logger = logger
         self.jobs = jobs
         steps = executing.executor.steps
+        capabilities = executing.executor.capabilities
         resultCopies = { copiesContexts ? HomeCopies(build: $0, stores: stores, executor: executing.executor) : nil }
 
         let layouts = OCILayoutSource(loader: executing.loader)
@@ -74,9 +77,9 @@ package struct HomeParts: Sendable {
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
         scout = QueueScout(waiting: executing.executor.waiting, slots: executing.slots, dialer: cluster)
-        let placer = Placer(
+        placer = Placer(
             dialer: cluster, snapshots: snapshots, slots: executing.slots, steps: scout.waiting, cluster: cluster,
-            fitness: executing.fitness, platforms: platforms)
+            fitness: executing.fitness, capabilities: executing.executor.capabilities)
         times = StepTimes(placer: placer, dialer: cluster, jobs: jobs)
         solver = SolverShell(
             records: executing.records,

@@ -1,9 +1,12 @@
+internal import ClusterModel
 internal import DockerfileFrontend
 internal import Executing
 package import LiveItems
+internal import OCI
 internal import Peers
 package import Ports
 internal import Provenance
+internal import Solver
 internal import Synchronization
 internal import Telemetry
 
@@ -21,10 +24,11 @@ package final class OwnBuilds: BuildBackend {
         var reports: [BuildReport] = []
     }
 
-    /// Devices come and go while the node runs.
+    /// Devices, emulators and peers come and go while the node runs.
     package var worker: WorkerDescription {
         var worker = description
         worker.devices = devices()
+        worker.platforms += home.placer.platforms.filter { !description.platforms.contains($0) }
         return worker
     }
 
@@ -33,16 +37,14 @@ package final class OwnBuilds: BuildBackend {
     private let home: HomeParts
     /// What this node is called in reports.
     private let name: String
-    /// What builds may be granted when they ask for it.
-    private let entitlements: Set<String>
     private let state = Mutex(State())
     /// The live page; pending where there is none.
     package let audience = Promise<any BuildAudience>()
 
-    /// `name` is what this node is called; `entitlements` may be granted to builds that ask for them; `worker`
-    /// describes the node to clients, and `devices` are those that its steps may have now.
+    /// `name` is what this node is called; `worker` describes the node to clients, and `devices` are those that its steps
+    /// may have now.
     package init(
-        home: HomeParts, name: String, entitlements: Set<String>, worker: WorkerDescription,
+        home: HomeParts, name: String, worker: WorkerDescription,
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
     ) {
         var described = worker
@@ -51,18 +53,20 @@ package final class OwnBuilds: BuildBackend {
         self.devices = devices
         self.home = home
         self.name = name
-        self.entitlements = entitlements
     }
 
     /// Registers a build; nothing of it runs yet.
     ///
-    /// - Throws: `BuildError` when it asks for an entitlement that is not allowed, when its reference is in use, when its
+    /// - Throws: `BuildError` when it asks for an entitlement that no node allows, when its reference is in use, when its
     ///   priority or limit means nothing, or when the node stops or leads too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         // A node's devices are for steps, if the client of the build agrees.
         for name in request.entitlements.sorted()
-        where !entitlements.contains(name) && name != "device" && !name.hasPrefix("device=") {
-            throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration")
+        where name != "device" && !name.hasPrefix("device=") && !home.placer.isAllowed(name) {
+            var constraints = PlacementConstraints()
+            constraints.entitlements = NodeCapabilities.entitlementNames.filter { $0 == name }
+            let reason = await home.placer.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)

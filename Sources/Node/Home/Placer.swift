@@ -15,8 +15,7 @@ actor Placer {
     private let steps: WaitingSteps
     private let cluster: ClusterShell
     private let fitness: StepFitness
-    /// Those that this node runs steps for.
-    private let platforms: [Platform]
+    private let capabilities: LocalCapabilities
     private var queue: PlacementQueue
     private var count = 0
     /// Placements whose turn has not come.
@@ -24,7 +23,7 @@ actor Placer {
 
     init(
         dialer: any PeerDialer, snapshots: SnapshotStore, slots: Slots, steps: WaitingSteps, cluster: ClusterShell,
-        fitness: StepFitness, platforms: [Platform]
+        fitness: StepFitness, capabilities: LocalCapabilities
     ) {
         self.dialer = dialer
         self.snapshots = snapshots
@@ -32,23 +31,54 @@ actor Placer {
         self.steps = steps
         self.cluster = cluster
         self.fitness = fitness
-        self.platforms = platforms
+        self.capabilities = capabilities
         queue = PlacementQueue(home: dialer.selfID)
     }
 
-    /// Decides, and counts the vertex as given to that node until `ended`; nil when all nodes have failed it.
-    func place(_ request: PlacementRequest) async -> PlacementDecision? {
+    /// Decides, and counts the vertex as given to that node until `ended`; nil when no node qualifies.
+    ///
+    /// `reported` are capabilities that nodes have reported directly; they replace those from gossip.
+    func place(_ request: PlacementRequest, reported: [PeerID: NodeCapabilities] = [:]) async -> PlacementDecision? {
+        capabilities.refresh(for: request.constraints)
         count += 1
         let id = PlacementID(number: count)
         var order = await next(for: id, after: .requested(id, request))
         while true {
             switch order {
             case .survey:
-                let peers = dialer.livePeers.map(Self.known)
+                let peers = peers(reported)
                 order = await next(for: id, after: .surveyed(id, home: home, peers: peers))
             case .ask(let question): order = await next(for: id, after: .offered(id, await offers(question)))
             case .settle(let decision): return decision
             }
+        }
+    }
+
+    /// Says which of the constraints each node does not meet; nil if all nodes meet them.
+    func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
+        guard let text = constraints.explanation(among: [home] + peers(reported)) else { return nil }
+        let stalled = cluster.upPeers.count - dialer.livePeers.count
+        return stalled > 0 ? text + "; nodes left out because transfers with them stall: \(stalled)" : text
+    }
+
+    /// Whether some node that is up allows the entitlement.
+    nonisolated func isAllowed(_ entitlement: String) -> Bool {
+        capabilities.entitlements.contains(entitlement)
+            || cluster.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
+    }
+
+    /// The platforms of this node, then those that only other nodes run.
+    nonisolated var platforms: [Platform] {
+        var seen: Set<Platform> = []
+        let others = dialer.livePeers.map(Self.known).flatMap(\.allPlatforms).sorted { "\($0)" < "\($1)" }
+        return (capabilities.node.allPlatforms + others).filter { seen.insert($0).inserted }
+    }
+
+    private func peers(_ reported: [PeerID: NodeCapabilities]) -> [KnownNode] {
+        dialer.livePeers.map { member in
+            var node = Self.known(member)
+            node.capabilities = reported[member.id] ?? node.capabilities
+            return node
         }
     }
 
@@ -90,9 +120,9 @@ actor Placer {
 
     private var home: KnownNode {
         let load = slots.current
-        return KnownNode(
-            peer: dialer.selfID, standing: standing, platforms: platforms, slots: slots.count, running: load.running,
-            queued: load.queued)
+        var node = capabilities.node
+        (node.standing, node.running, node.queued) = (standing, load.running, load.queued)
+        return node
     }
 
     private var standing: Standing {
@@ -104,11 +134,14 @@ actor Placer {
     }
 
     static func known(_ member: Member) -> KnownNode {
-        KnownNode(
+        var platforms = member.platforms.compactMap { Platform($0) }
+        if platforms.indices.contains(Int(member.load.platform)) { platforms.swapAt(0, Int(member.load.platform)) }
+        var node = KnownNode(
             peer: member.id, standing: member.load.isDraining ? .draining : member.standing,
-            isSuspect: member.state != .alive,
-            platforms: member.platforms.isEmpty ? nil : member.platforms.compactMap { Platform($0) },
+            isSuspect: member.state != .alive, platforms: platforms.isEmpty ? nil : platforms,
             slots: max(1, member.slots), running: Int(member.load.running), queued: Int(member.load.queued))
+        (node.name, node.labels, node.capabilities) = (member.name, member.labels, member.metadata.capabilities)
+        return node
     }
 
     /// The offers that come in time, in the order of the question.

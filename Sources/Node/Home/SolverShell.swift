@@ -355,6 +355,7 @@ package actor SolverShell {
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
         work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
+        work.buildLabels = owners(of: id).map(\.1.terms.labels)
         work.outlook = solver.outlook(of: id)
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
@@ -381,7 +382,7 @@ package actor SolverShell {
                 "a node could not run a step; another one is tried",
                 metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
             handle(.refused(id, refusal))
-        case .unplaceable: handle(.unplaceable(id))
+        case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))
         case .inputLost(let index): handle(.inputLost(id, input: index))
         }
     }

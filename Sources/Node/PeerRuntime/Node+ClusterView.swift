@@ -16,6 +16,7 @@ extension Node: ClusterView {
         let keys = await peers.digests.keyCount
         let keySet = await peers.keys.keySet
         let (all, now) = await peers.cluster.membersNow
+        let stalls = peers.cluster.stalls
         return all.map { member in
             var view = MemberView(
                 name: member.name, id: "\(member.id)", address: "\(member.address)", state: Self.name(of: member.state))
@@ -25,7 +26,8 @@ extension Node: ClusterView {
             view.queued = Int(member.load.queued)
             view.labels = member.labels
             view.labels[ListenerLabel.key] = nil
-            view.platforms = member.platforms
+            let emulated = member.metadata.capabilities.emulators.map { "\(Platform(os: "linux", architecture: $0))" }
+            view.platforms = member.platforms + emulated.filter { !member.platforms.contains($0) }
             view.cacheKeys = Int(member.holdings.cacheKeys)
             view.cacheBytes = Int64(clamping: member.holdings.cacheBytes)
             view.version = member.version
@@ -36,6 +38,7 @@ extension Node: ClusterView {
             view.memoryFree = member.load.memoryFree
             view.diskFree = member.load.diskFree
             view.conditions = Self.conditions(of: member, keySet: view.isSelf ? member.load.keySet : keySet)
+            if member.isUp, stalls.blames(member) { view.conditions.append("transfers-stall") }
             if view.isSelf {
                 view.running = current.running
                 view.queued = current.queued
@@ -62,6 +65,7 @@ extension Node: ClusterView {
             if flags.contains(.addressDoubtful) { conditions.append("address-doubtful") }
             if flags.contains(.draining) { conditions.append("draining") }
             if member.load.isDiskLow { conditions.append("disk-low") }
+            if member.metadata.capabilities.contains(.noStepNetwork) { conditions.append("no-step-network") }
             if let fault = member.load.fault { conditions += ["unable", fault.condition] }
             if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
         }
@@ -100,6 +104,13 @@ extension Node: ClusterView {
         view.counters = gossip.counters
         view.warnings = await cluster.warnings
         for member in await cluster.allMembers where member.isUp {
+            if cluster.stalls.blames(member) {
+                view.warnings.append(
+                    "node \(member.name) is avoided because its transfers stall; \(StallMonitor.remedy)")
+            }
+            if member.id == selfID, settings.networkMode != .none, let problem = steps.networkProblem {
+                view.warnings.append("steps on node \(member.name) have no network: \(problem)")
+            }
             guard let fault = member.load.fault else { continue }
             let reason = member.id == selfID ? executing.fitness.lack?.description : nil
             view.warnings.append("node \(member.name) gets no steps: \(reason ?? fault.description)")

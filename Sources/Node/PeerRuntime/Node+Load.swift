@@ -1,19 +1,23 @@
+internal import ClusterModel
 internal import Executing
 internal import Gossip
 internal import OCI
 internal import Peers
 internal import Snapshots
+internal import Solver
 internal import Worker
 
 /// What a node says of its load and of what it holds.
 extension Node {
     private static let loadPeriod = Duration.seconds(1)
+    private static let networkRetryPeriod = Duration.seconds(10)
 
     /// Reports the load again and again until the task is cancelled.
     func watchLoad() async {
         while !Task.isCancelled {
             await reportLoad()
             await refreshClosedPorts()
+            await peers.stalls.poll()
             do {
                 try await Task.sleep(for: Self.loadPeriod)
             } catch {
@@ -22,7 +26,16 @@ extension Node {
         }
     }
 
+    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
+    static func watchStepNetwork(_ steps: StepExecutor) async {
+        while (try? await Task.sleep(for: networkRetryPeriod)) != nil {
+            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: networkRetryPeriod / 2) }
+        }
+    }
+
     func reportLoad() async {
+        let capabilities = executing.executor.capabilities.node.capabilities
+        await peers.cluster.announce { $0.capabilities = capabilities }
         let sample = await machine.sample()
         let load = executing.slots.current
         let position = await peers.digests.position
@@ -36,6 +49,7 @@ extension Node {
         record.platform = UInt8(clamping: settings.platforms.firstIndex(of: .host) ?? 0)
         record.keySet = await peers.keys.keySet
         record.fault = executing.fitness.lack?.fault
+        if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
         await peers.cluster.setLoad(record)
         var holdings = Holdings()
         holdings.cacheKeys = UInt32(clamping: position.count)

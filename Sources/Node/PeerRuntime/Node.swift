@@ -16,6 +16,7 @@ internal import Ports
 internal import Records
 internal import Registry
 internal import Snapshots
+internal import Solver
 internal import Synchronization
 internal import Wire
 internal import Worker
@@ -65,16 +66,15 @@ package final class Node: Sendable {
             ExecutionParts.Settings(
                 slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
                 givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
-            stores: root.stores, steps: steps, registry: registry, cluster: peers.cluster, digests: peers.digests,
-            jobs: jobs, logger: logger)
+            stores: root.stores, steps: steps, capabilities: Self.capabilities(settings, root.selfID, steps),
+            registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
         home = try HomeParts(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), logger: logger)
         builds = OwnBuilds(
-            home: home, name: settings.name, entitlements: settings.entitlements,
-            worker: Self.worker(settings, id: root.selfID)
+            home: home, name: settings.name, worker: Self.worker(settings, id: root.selfID)
         ) { [listing = DeviceListing(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
@@ -106,6 +106,16 @@ package final class Node: Sendable {
             snapshots: stores.snapshots)
     }
 
+    private static func capabilities(
+        _ settings: NodeParameters, _ id: PeerID, _ steps: StepExecutor
+    ) -> LocalCapabilities {
+        var platforms = settings.platforms
+        if let native = platforms.firstIndex(of: .host) { platforms.swapAt(0, native) }
+        var node = KnownNode(peer: id, platforms: platforms, slots: settings.slots)
+        (node.name, node.labels, node.capabilities) = (settings.name, settings.labels, settings.configuredCapabilities)
+        return LocalCapabilities(node, devices: DeviceListing(settings.devices), steps: steps)
+    }
+
     private static func history(
         _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
         cluster: ClusterShell, jobs: Jobs, _ logger: Logger
@@ -126,14 +136,12 @@ package final class Node: Sendable {
 
     /// The node as BuildKit's clients list it (`buildctl debug workers`).
     private static func worker(_ settings: NodeParameters, id: PeerID) -> WorkerDescription {
-        let prefix = "org.mobyproject.buildkit.worker."
+        let prefix = KnownNode.workerPrefix
         var worker = WorkerDescription(
             id: "\(id)",
-            labels: settings.labels.merging([
-                prefix + "executor": "oci", prefix + "hostname": settings.name,
+            labels: settings.labels.merging(KnownNode.workerLabels) { $1 }.merging([
+                prefix + "hostname": settings.name,
                 prefix + "network": (settings.networkMode == .automatic ? .bridge : settings.networkMode).rawValue,
-                prefix + "snapshotter": "overlayfs", prefix + "oci.process-mode": "sandbox",
-                prefix + "selinux.enabled": "false",
             ]) { $1 }, platforms: settings.platforms, version: settings.version)
         if let disk = DiskKeeper.space(at: settings.root) {
             worker.collectionPolicies = settings.disk.policies(on: disk.total)
@@ -166,6 +174,7 @@ package final class Node: Sendable {
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
         jobs.start { [weak self] in await self?.keepCopies() }
+        jobs.start { [steps] in await Self.watchStepNetwork(steps) }
         jobs.start { [live] in await live.run() }
         stores.snapshots.sweeper.begin()
         await discover()

@@ -57,7 +57,7 @@ package struct NodeParameters: Sendable {
     package var labels: [String: String]
     package var platforms: [Platform]
     package var registries: [String: RegistryHostConfiguration]
-    /// Entitlements that this node may grant to builds that ask for them.
+    /// Entitlements that steps may use on this node.
     package var entitlements: Set<String>
     /// The OCI runtime; nil looks for crun and runc.
     package var runtimePath: String?
@@ -95,6 +95,11 @@ package struct NodeParameters: Sendable {
 
     /// Whether only nodes with a key can join; without, any program on this machine can.
     package var hasClusterKey: Bool { keys.isSecret }
+
+    /// The capabilities that follow from the settings alone.
+    var configuredCapabilities: NodeCapabilities {
+        NodeCapabilities(entitlements: Array(entitlements)).union(networkMode == .none ? .noStepNetwork : [])
+    }
 
     /// Keeps cache mounts with these ids on this node; `*` at the end of one stands for any rest.
     package mutating func keepLocal(cacheMounts ids: [String]) { mounts.local = ids }

@@ -18,6 +18,7 @@ struct PeerParts: Sendable {
     let cluster: ClusterShell
     let digests: CacheMapShell
     let keys: KeyShell
+    let stalls: StallMonitor
     let seeds: SeedBook
     let discovery: LinkDiscovery?
     /// The members of the last run, and where those of this run are written down.
@@ -64,6 +65,7 @@ struct PeerParts: Sendable {
             membership: membership, links: links,
             surroundings: Self.surroundings(settings, root.path, origin, seeds, jobs), logger: logger)
         cluster = ClusterShell(selfID: root.selfID, own: membership.own, shell: shell, links: links, logger: logger)
+        stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
 
         let loadChanged = { @Sendable [loadSignal] in await loadSignal.fire() }
         let makeExchange = Self.exchangeMaker(settings, root, membership, period: gossip.period)
@@ -107,10 +109,13 @@ struct PeerParts: Sendable {
     }
 
     private static func metadata(_ settings: NodeParameters, _ advertised: [PeerAddress]) -> MemberMetadata {
-        MemberMetadata(
+        var metadata = MemberMetadata(
             name: settings.name, address: advertised[0], alternatives: Array(advertised.dropFirst()),
             platforms: settings.platforms.map(\.description), labels: settings.labels, version: settings.version,
             slots: UInt16(clamping: settings.slots))
+        metadata.capabilities = settings.configuredCapabilities.union(
+            LocalCapabilities.detect(DeviceListing(settings.devices)))
+        return metadata
     }
 
     private static func surroundings(

@@ -28,6 +28,7 @@ struct PeerServer: Sendable {
     let drains: DrainService
     let digests: CacheMapShell
     let keys: KeyShell
+    let stalls: StallMonitor
     let snapshots: SnapshotStore
     let blobs: ContentStore
     let taker: CopyTaker
@@ -50,6 +51,7 @@ struct PeerServer: Sendable {
         live: LiveNode, drain: NodeDrain, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
+        stalls = peers.stalls
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         drains = DrainService(cluster: peers.cluster, own: drain)
         taker = CopyTaker(stores: stores, executing: executing, cluster: peers.cluster, digests: peers.digests)
@@ -108,6 +110,7 @@ struct PeerServer: Sendable {
         case .image: try await executing.sharing.serve(stream)
         case .digests: try await digests.serve(stream)
         case .gossip: try await cluster.serveExchange(stream)
+        case .echo: await stalls.serve(stream, from: peer)
         case .keys: try await keys.serve(stream)
         case .mounts: try await executing.mounts.serve(stream, from: peer) { cluster.isDraining }
         case .history: try await history.serve(stream)

@@ -11,7 +11,7 @@ extension PeerService {
         case .layer, .blob: TransferMessage.waiting.encoded()
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
             .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts,
-            .times, .live:
+            .times, .live, .echo:
             nil
         }
     }

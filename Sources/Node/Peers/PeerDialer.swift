@@ -38,6 +38,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case times
     /// What a node keeps between builds: to tell or to remove it.
     case usage
+    /// Exchanges full-size packets, to find out whether transfers work.
+    case echo
 
     /// Whose turn it is when streams share a link.
     var priority: StreamPriority {
@@ -45,7 +47,7 @@ package enum PeerService: String, Sendable, CaseIterable {
         case .layer, .blob, .image: .pull
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts, .times,
-            .live:
+            .live, .echo:
             .control
         }
     }
@@ -54,7 +56,7 @@ package enum PeerService: String, Sendable, CaseIterable {
 /// The cluster as the other parts of a node need it: who is there, and a stream to them.
 package protocol PeerDialer: AnyObject, Sendable {
     var selfID: PeerID { get }
-    /// Members that answer, without this node, by id.
+    /// Members that answer and whose transfers do not stall, without this node, by id.
     var livePeers: [Member] { get }
     /// Opens a stream to a live peer.
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
@@ -66,6 +68,11 @@ extension PeerDialer {
     /// Opens a stream with the priority that its service has as a rule.
     package func open(_ service: PeerService, to peer: PeerID) async throws -> any PeerStream {
         try await open(service, to: peer, priority: service.priority)
+    }
+
+    /// Whether `localhost` means the same machine to all live nodes: they reach each other over loopback.
+    package var sharesLoopback: Bool {
+        livePeers.allSatisfy { $0.address.host.hasPrefix("127.") || $0.address.host == "::1" }
     }
 
     /// Whether the peer answers, as far as this node knows; it is live itself.

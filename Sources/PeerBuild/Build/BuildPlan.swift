@@ -143,6 +143,9 @@ struct BuildPlan {
         if let size = options.memory { request.attributes["memory"] = String(size.bytes) }
         request.attributes["peerbuild.priority"] = options.priority
         request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
+        if !options.constraints.isEmpty {
+            request.attributes["peerbuild.constraint"] = options.constraints.joined(separator: ",")
+        }
     }
 
     private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {

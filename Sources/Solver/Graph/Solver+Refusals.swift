@@ -46,10 +46,14 @@ extension Solver {
         queue.append(id)
     }
 
-    mutating func unplaceable(_ id: VertexID) {
+    mutating func unplaceable(_ id: VertexID, _ reason: String? = nil) {
         guard let vertex = live[id], case .running = vertex.state else { return }
         let lacking = vertex.refusals.filter(\.isOfDevice).map(\.node)
-        guard vertex.seeksDevices, !lacking.isEmpty else { return fail(id, vertex.refusals.failure) }
+        guard vertex.seeksDevices else {
+            var failure = vertex.refusals.failure
+            if let reason { failure.message = vertex.refusals.isEmpty ? reason : "\(failure.message); \(reason)" }
+            return fail(id, failure)
+        }
         // No node has all devices: the step runs without those that it can do without.
         live[id]?.hasSoughtDevices = true
         live[id]?.refusals.removeAll(where: \.isOfDevice)

@@ -32,8 +32,8 @@ package enum SolverEvent: Sendable {
     case lost(VertexID, on: PeerID)
     /// The node that had the vertex failed it for a reason that is not, or may not be, the vertex's own.
     case refused(VertexID, Refusal)
-    /// All nodes that could run the vertex have failed it.
-    case unplaceable(VertexID)
+    /// No node is left that could run the vertex; `reason` names the requirements that nodes do not meet, if any.
+    case unplaceable(VertexID, reason: String? = nil)
     /// Results that only this node held are gone.
     case nodeLost(PeerID)
     /// An input's layers cannot be had from any of its holders.

@@ -100,13 +100,9 @@ package enum Placement {
     package static let runSecondsDefault = 2.0
 
     /// The nodes that are asked for work, as groups: one of a later group only when none of an earlier one takes it.
-    ///
-    /// Nodes that failed the work are in none.
-    package static func groups(_ nodes: [(peer: PeerID, standing: Standing)], excluding failed: [PeerID]) -> [[PeerID]]
-    {
-        Standing.allCases.map { standing in
-            nodes.filter { $0.standing == standing && !failed.contains($0.peer) }.map(\.peer)
-        }.filter { !$0.isEmpty }
+    package static func groups(_ nodes: [(peer: PeerID, standing: Standing)]) -> [[PeerID]] {
+        Standing.allCases.map { standing in nodes.filter { $0.standing == standing }.map(\.peer) }
+            .filter { !$0.isEmpty }
     }
 
     /// The score of one candidate for work of `runSeconds` on an idle node of speed 1.

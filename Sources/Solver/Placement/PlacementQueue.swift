@@ -14,28 +14,20 @@ package struct PlacementID: Hashable, Sendable, Comparable {
 /// A vertex that needs a node, with what the choice depends on.
 package struct PlacementRequest: Hashable, Sendable {
     package var assignment: Assignment
-    /// The platform that the step is for; nil when any node will do.
-    package var platform: Platform?
+    /// The requirements for its node, including the nodes that the assignment excludes.
+    package var constraints: PlacementConstraints
     /// Names of the segment's vertices from this one on, for the estimate of their run time.
     package var segment: [String]
-    /// Whether no other node may have the work, as it uses the client's secrets.
-    package var staysHome: Bool
     /// The build and priority by which nodes may offer it a spare slot.
     package var step: SlotRequest?
 
-    package init(assignment: Assignment, platform: Platform? = nil, segment: [String], staysHome: Bool = false) {
+    package init(
+        assignment: Assignment, constraints: PlacementConstraints = PlacementConstraints(), segment: [String]
+    ) {
         self.assignment = assignment
-        self.platform = platform
+        self.constraints = constraints
+        self.constraints.excludedNodes += assignment.excluded
         self.segment = segment
-        self.staysHome = staysHome
-    }
-}
-
-extension Pb_Op {
-    /// The platform that a node has to run for this op; nil when any node will do.
-    package var placedPlatform: Platform? {
-        guard hasPlatform else { return nil }
-        return Platform(os: platform.os, architecture: platform.architecture, variant: platform.variant)
     }
 }
 
@@ -44,10 +36,15 @@ package struct PlacementDecision: Hashable, Sendable {
     package var node: PeerID
     /// Best first; empty when there was nothing to choose.
     package var candidates: [RankedCandidate]
+    /// The constraints that were enforced (`PlacementConstraints.resolved`); they travel with the vertex.
+    package var constraints: PlacementConstraints
 
-    package init(node: PeerID, candidates: [RankedCandidate] = []) {
+    package init(
+        node: PeerID, candidates: [RankedCandidate] = [], constraints: PlacementConstraints = PlacementConstraints()
+    ) {
         self.node = node
         self.candidates = candidates
+        self.constraints = constraints
     }
 }
 
@@ -90,7 +87,7 @@ package struct PlacementQueue: Sendable {
         /// Say which nodes are there.
         case survey
         case ask(PlacementQuestion)
-        /// The placement is over; without a decision when all nodes have failed the vertex.
+        /// The placement is over; without a decision when no available node satisfies the constraints.
         case settle(PlacementDecision?)
     }
 
@@ -179,16 +176,8 @@ package struct PlacementQueue: Sendable {
         return first.request
     }
 
-    /// Begins with the first in line; work that stays at home needs no question.
-    private mutating func begin() -> [Effect] {
-        var effects: [Effect] = []
-        while let first = line.first {
-            guard first.request.staysHome else { return effects + [Effect(placement: first.id, order: .survey)] }
-            let hasFailed = first.request.assignment.excluded.contains(home)
-            effects.append(settle(hasFailed ? nil : PlacementDecision(node: home)))
-        }
-        return effects
-    }
+    /// Begins with the first in line.
+    private func begin() -> [Effect] { line.first.map { [Effect(placement: $0.id, order: .survey)] } ?? [] }
 
     private mutating func choose(for id: PlacementID, _ home: KnownNode, _ peers: [KnownNode]) -> [Effect] {
         let request = turn(of: id)

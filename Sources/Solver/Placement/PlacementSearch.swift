@@ -10,6 +10,7 @@ struct PlacementSearch: Sendable {
     private static let holdersMax = 2
 
     private let assignment: Assignment
+    private let constraints: PlacementConstraints
     private let step: SlotRequest?
     private let home: PeerID
     /// Peers that may have the segment.
@@ -35,18 +36,24 @@ struct PlacementSearch: Sendable {
         self.home = home.peer
         self.receivers = receivers
         self.runSeconds = runSeconds
-        // For a platform that is not its own this node has an emulator at most.
-        let own = home.runs(request.platform) || !peers.contains { $0.takesWork(for: request.platform) } ? [home] : []
-        begunAt = request.assignment.node.flatMap { node in
-            // A draining home is asked again after all others: its steps would end with it.
-            let goesOn =
-                own.contains { $0.peer == node && $0.standing < .draining }
-                || peers.contains { $0.peer == node && $0.standing < .draining && $0.takesWork(for: request.platform) }
-            return goesOn && !request.assignment.excluded.contains(node) ? node : nil
+        let constraints = request.constraints.resolved(among: [home] + peers)
+        self.constraints = constraints
+        let own = constraints.isSatisfied(by: home) ? [home] : []
+        // A draining home is asked again after all others: its steps would end with it.
+        let begun = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
+            .flatMap { $0.standing < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
+        begunAt = constraints.coordinator == nil ? begun?.peer : own.first?.peer
+        var eligible: [KnownNode] = []
+        if begunAt == nil {
+            let takes = { (node: KnownNode) in node.standing != .draining && constraints.isSatisfied(by: node) }
+            eligible = Self.weighed(of: peers, for: request, with: receivers) { !$0.isSuspect && takes($0) }
+            // The only suitable node may just have missed a probe: trying it is better than failing the build.
+            if eligible.isEmpty, own.isEmpty {
+                eligible = Self.weighed(of: peers, for: request, with: receivers, takes)
+            }
         }
-        self.peers = begunAt == nil ? Self.weighed(of: peers, for: request, with: receivers) : []
-        let nodes = (self.peers + own).map { ($0.peer, $0.standing) }
-        groups = Placement.groups(nodes, excluding: request.assignment.excluded)[...]
+        self.peers = eligible
+        groups = Placement.groups((eligible + own).map { ($0.peer, $0.standing) })[...]
         var seen: Set<Digest> = []
         layers = (assignment.inputs + assignment.sideInputs).flatMap(\.chain.layers).filter {
             seen.insert($0.id).inserted
@@ -56,7 +63,8 @@ struct PlacementSearch: Sendable {
 
     /// The peers that may have the segment: all with some of its inputs, and others from a place that its key decides.
     private static func weighed(
-        of peers: [KnownNode], for request: PlacementRequest, with receivers: [PeerID]
+        of peers: [KnownNode], for request: PlacementRequest, with receivers: [PeerID],
+        _ isEligible: (KnownNode) -> Bool
     ) -> [KnownNode] {
         let assignment = request.assignment
         let near = Array(Set(receivers + (assignment.inputs + assignment.sideInputs).flatMap(\.holders)))
@@ -66,9 +74,7 @@ struct PlacementSearch: Sendable {
         for part in [first..<peers.count, 0..<first] {
             for place in part {
                 let (peer, kind) = (peers[place].peer, peers[place].standing.rawValue)
-                guard counts[kind] < weighedMax || near.contains(peer), peers[place].takesWork(for: request.platform),
-                    !assignment.excluded.contains(peer)
-                else { continue }
+                guard counts[kind] < weighedMax || near.contains(peer), isEligible(peers[place]) else { continue }
                 counts[kind] += 1
                 weighed.append(peers[place])
             }
@@ -78,7 +84,7 @@ struct PlacementSearch: Sendable {
 
     /// A segment stays where it began; else the first group is asked.
     mutating func begin(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
-        begunAt.map { .settle(PlacementDecision(node: $0)) } ?? ask(outstanding)
+        begunAt.map { .settle(decision(for: $0)) } ?? ask(outstanding)
     }
 
     /// The best offer wins; without any the next group is asked.
@@ -95,12 +101,16 @@ struct PlacementSearch: Sendable {
                 return offer
             })
         guard let first = ranked.first else { return ask(outstanding) }
-        return .settle(PlacementDecision(node: first.candidate.peer, candidates: ranked))
+        return .settle(decision(for: first.candidate.peer, among: ranked))
+    }
+
+    private func decision(for node: PeerID, among candidates: [RankedCandidate] = []) -> PlacementDecision {
+        PlacementDecision(node: node, candidates: candidates, constraints: constraints)
     }
 
     private mutating func ask(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
         // No offer has come in time: one of the nodes may be slow rather than gone.
-        guard let group = groups.popFirst() else { return .settle(silent.map { PlacementDecision(node: $0) }) }
+        guard let group = groups.popFirst() else { return .settle(silent.map { decision(for: $0) }) }
         given = outstanding
         let members = peers.filter { group.contains($0.peer) }
         var best = rank(members.map(estimate), best: Placement.askedMax).map(\.candidate.peer)

@@ -1,5 +1,5 @@
 package import ClusterModel
-package import OCI
+internal import OCI
 
 /// Finds free slots on other nodes for the steps that wait in one node's queue.
 ///
@@ -24,27 +24,25 @@ package struct QueueRelief: Sendable {
         package var number: Int
         /// When it joined the queue.
         package var since: MonotonicInstant
-        /// Nil when any node will do.
-        package var platform: Platform?
+        /// The requirements for a node that takes it over.
+        package var constraints: PlacementConstraints
         /// The layers that it needs, each once.
         package var layers: [LayerDescriptor]
-        /// Nodes that its home would not give it to.
-        package var shunned: [PeerID]
         /// Nil when its home has not said.
         package var outlook: StepOutlook?
         /// From then on it has waited so long that any free node is worth a move.
         package let goesAnywhereFrom: MonotonicInstant
 
         package init(
-            number: Int, since: MonotonicInstant, platform: Platform? = nil, inputs: [Assignment.Input],
-            shunned: [PeerID] = [], outlook: StepOutlook? = nil
+            number: Int, since: MonotonicInstant, constraints: PlacementConstraints = PlacementConstraints(),
+            inputs: [Assignment.Input], shunned: [PeerID] = [], outlook: StepOutlook? = nil
         ) {
             self.number = number
             self.since = since
-            self.platform = platform
+            self.constraints = constraints
+            self.constraints.excludedNodes += shunned
             var seen: Set<Digest> = []
             layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
-            self.shunned = shunned
             self.outlook = outlook
             let pullSeconds = StepOutlook.clamped(Double(layers.totalBytes) / Placement.linkRateDefault)
             goesAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
@@ -136,7 +134,8 @@ package struct QueueRelief: Sendable {
         room = [:]
         for offer in offers where offer.freeSlots > 0 { room[offer.peer] = offer.freeSlots }
         if !room.isEmpty { nodes.removeAll { room[$0.peer] == nil } }
-        let fit = room.isEmpty ? 0 : nodes.count { $0.standing == .well && $0.runs(steps.first?.platform) }
+        let oldest = steps.first?.constraints ?? PlacementConstraints()
+        let fit = room.isEmpty ? 0 : nodes.count { $0.standing == .well && oldest.isSatisfied(by: $0) }
         let enough = offers.count(where: \.seeksSlots) + fit / max(1, steps.count)
         // None at all counts as a quarter of one: two such rounds lead to the widest.
         breadth = min(Self.askedMax, 4 * Self.questionsHeard * (asked + 1) / (4 * enough + 1) + 1)
@@ -145,9 +144,7 @@ package struct QueueRelief: Sendable {
     private mutating func askForNextStep(at now: MonotonicInstant) -> [Effect] {
         while !nodes.isEmpty, offersLeft > 0, let step = steps.popFirst() {
             let standing: Standing = (now - step.since).inSeconds < Self.strainedSeconds ? .well : .strained
-            let fit = nodes.filter {
-                $0.standing <= standing && $0.runs(step.platform) && !step.shunned.contains($0.peer)
-            }
+            let fit = nodes.filter { $0.standing <= standing && step.constraints.isSatisfied(by: $0) }
             guard !fit.isEmpty else { continue }
             offered = (step, Set(fit.map(\.peer)))
             offersLeft -= fit.count

@@ -24,7 +24,9 @@ package struct StepMoves: Sendable {
     package mutating func placed(on node: PeerID) -> [PeerID]? {
         // This home does not see the node that was named, or will not have it.
         if count > 0, let named = request.assignment.node, named != node { shunned.append(named) }
-        let stays = request.staysHome || count >= Self.movesMax || request.assignment.excluded.count >= Self.failuresMax
+        let stays =
+            request.constraints.coordinator != nil || count >= Self.movesMax
+            || request.assignment.excluded.count >= Self.failuresMax
         return stays ? nil : shunned
     }
 
@@ -35,6 +37,12 @@ package struct StepMoves: Sendable {
         count += 1
         request.assignment.node = node
         return count <= Self.movesMax
+    }
+
+    /// Rules a node out for all further placements of the step.
+    package mutating func exclude(_ node: PeerID) {
+        request.constraints.excludedNodes.append(node)
+        shunned.append(node)
     }
 
     /// The step came back from a `node` that drains, and is placed freely; false when it had to stay.

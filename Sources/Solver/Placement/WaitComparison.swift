@@ -40,8 +40,7 @@ struct WaitComparison: Sendable {
     ) -> (step: QueueRelief.Step, asked: [KnownNode])? {
         guard isDue(at: now), let step = choose(of: steps), step.outlook != nil else { return nil }
         let fits = { (other: KnownNode) in
-            other.standing == .well && !other.isSuspect && other.runs(step.platform)
-                && !step.shunned.contains(other.peer)
+            other.standing == .well && !other.isSuspect && step.constraints.isSatisfied(by: other)
         }
         var asked = Array(busy.filter(fits).prefix(Self.askedMax))
         asked += takers.filter { taker in fits(taker) && !asked.contains { $0.peer == taker.peer } }

@@ -200,3 +200,9 @@ int64_t linux_delivery_rate(int socket, int *is_lower_bound) {
     *is_lower_bound = info.tcpi_delivery_rate_app_limited;
     return (int64_t)info.tcpi_delivery_rate;
 }
+
+int linux_retransmissions(int socket) {
+    struct tcp_info info;
+    socklen_t size = sizeof info;
+    return getsockopt(socket, IPPROTO_TCP, TCP_INFO, &info, &size) < 0 ? -errno : info.tcpi_retransmits;
+}

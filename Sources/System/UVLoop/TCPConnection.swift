@@ -96,6 +96,21 @@ package struct TCPConnection: ~Copyable {
         return rate > 0 ? (Double(rate), isLowerBound != 0) : nil
     }
 
+    /// The number of times in a row that the kernel has resent the same segment without an acknowledgement.
+    package var retransmissions: Int {
+        var descriptor: Int32 = -1
+        guard let stream = box.handle, uv_fileno(stream, &descriptor) == 0 else { return 0 }
+        return Int(max(0, linux_retransmissions(descriptor)))
+    }
+
+    /// Makes the close send a reset. An ordinary close would wait behind data that does not get through.
+    package func resetOnClose() {
+        var descriptor: Int32 = -1
+        guard let stream = box.handle, uv_fileno(stream, &descriptor) == 0 else { return }
+        var option = linger(l_onoff: 1, l_linger: 0)
+        setsockopt(descriptor, SOL_SOCKET, SO_LINGER, &option, socklen_t(MemoryLayout<linger>.size))
+    }
+
     /// Closes at once; harmless when closed.
     ///
     /// Pending completions get `ECANCELED`.

@@ -2,12 +2,6 @@ internal import LLB
 
 /// The devices that specifications on this machine name, and which of them a step gets.
 package struct DeviceCatalog: Sendable {
-    /// What a home node, and no client, adds to a step's entitlements: it goes to another node if an optional device is
-    /// not here.
-    ///
-    /// Homes of an earlier version don't say it, and have the step run without the device.
-    package static let soughtEntitlement = "peerbuild.seeks-devices"
-
     private static let classAnnotation = "org.mobyproject.buildkit.device.class"
     private static let allowAnnotation = "org.mobyproject.buildkit.device.autoallow"
 
@@ -56,18 +50,20 @@ package struct DeviceCatalog: Sendable {
 
     /// What the devices of a step change in its container.
     ///
+    /// Optional devices that are named in `required` have to be here too, because another node may have them.
+    ///
     /// - Throws: `deviceMissing` for one that this machine does not have, `invalid` for one that the build may not use.
-    func edits(for requests: [Pb_CDIDevice], entitlements: Set<String>) throws(OperationError) -> DeviceEdits {
+    func edits(
+        for requests: [Pb_CDIDevice], entitlements: Set<String>, required: [String] = []
+    ) throws(OperationError) -> DeviceEdits {
         guard !requests.isEmpty else { return DeviceEdits() }
         let grants = try DeviceGrants(entitlements)
-        // Another node may have an optional one.
-        let isSought = entitlements.contains(Self.soughtEntitlement)
         var chosen: [Device] = []
         var granted = Set(grants.names.flatMap(find).map(\.name))
         for request in requests {
             let name = grants.aliases[request.name] ?? request.name
             let found = find(name)
-            guard !found.isEmpty || request.optional && !isSought else {
+            guard !found.isEmpty || request.optional && !required.contains(request.name) else {
                 throw .deviceMissing("\(request.optional ? "" : "required ")device \"\(name)\" is not registered")
             }
             if name != request.name { granted.formUnion(found.map(\.name)) }

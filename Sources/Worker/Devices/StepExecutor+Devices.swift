@@ -4,9 +4,13 @@ internal import Ports
 extension StepExecutor {
     /// Finds out whether a step gets its devices here, before anything is brought here for it.
     ///
+    /// `required` are the devices of its placement constraints.
+    ///
     /// - Throws: `OperationError.deviceMissing` where another node is to be tried.
-    package func checkDevices(of op: Pb_ExecOp, entitlements: Set<String>) throws(OperationError) {
-        _ = try devices(of: op, OperationContext(entitlements: entitlements))
+    package func checkDevices(of op: Pb_ExecOp, entitlements: Set<String>, required: [String]) throws(OperationError) {
+        guard !op.cdiDevices.isEmpty else { return }
+        _ = try configuration.devices.catalog().edits(
+            for: op.cdiDevices, entitlements: entitlements, required: required)
     }
 
     /// What the devices that a step asks for change in its container.

@@ -11,7 +11,8 @@ struct FirewallProbe {
     let router: NetworkNamespace
 
     private static let port = "9"
-    private static let attemptsMax = 5
+    /// Three seconds in all: on a busy machine a new link comes up late, and a lost ARP request is repeated after one second.
+    private static let attemptsMax = 30
     private static let patienceMilliseconds: Int32 = 100
 
     /// False when nothing arrives.
@@ -19,6 +20,8 @@ struct FirewallProbe {
         let host = try NetworkNamespace.ofThisProcess()
         let end = try NetworkNamespace.make()
         let (ip, scripts) = (ip, scripts)
+        // The kernel removes the link of the previous probe in the background.
+        if if_nametoindex(scripts.probeInterface) != 0 { _ = try? ip.run(["link delete \(scripts.probeInterface)"]) }
         try end.run { _ = try ip.run(scripts.probeLinks(host: host.path)) }
         // The link goes with its other end.
         try ip.run(scripts.hostLinksToProbe)

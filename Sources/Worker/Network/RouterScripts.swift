@@ -128,7 +128,7 @@ struct RouterScripts: Sendable {
 
     /// Where the probe of the machine's firewall has its end.
     var probe: String { range[Self.probeIndexes.end] }
-    private var probeInterface: String { "\(interface)t" }
+    var probeInterface: String { "\(interface)t" }
 
     /// For `ip` in the probe's network; `path` leads to the node's.
     func probeLinks(host path: String) -> [String] {

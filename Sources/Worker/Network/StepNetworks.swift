@@ -20,6 +20,8 @@ final class StepNetworks: Sendable {
     private static let readyMax = 16
     /// Fewer than that, and a thread makes more.
     fileprivate static let readyMin = 2
+    /// A step starts a probe in the background if the last one is older than this: firewalls change.
+    private static let probeInterval = Duration.seconds(60)
 
     fileprivate struct State {
         var router: StepRouter?
@@ -32,6 +34,12 @@ final class StepNetworks: Sendable {
         var isClosed = false
         /// Why networks lead nowhere, where that is known.
         var blockade: String?
+        /// Why the last attempt to make a network failed; nil if it succeeded.
+        var obstacle: String?
+        /// The start of the last probe, and the end of the last one that failed.
+        var probedAt: ContinuousClock.Instant?
+        var failedAt: ContinuousClock.Instant?
+        /// Whether the thread that makes networks has no probe to run.
         var isProbed = false
         /// Last reason for giving steps no network that the operator has heard of.
         var reported: String?
@@ -46,6 +54,8 @@ final class StepNetworks: Sendable {
     fileprivate let state = Mutex(State())
     /// Held while the router is made.
     private let making = Mutex(())
+    /// Held during a probe.
+    private let probing = Mutex(())
 
     /// Fails when the machine cannot do what the settings insist on; `directory` takes scripts for a moment.
     init(_ settings: StepNetworkSettings, root: String, directory: String) throws(OperationError) {
@@ -55,9 +65,14 @@ final class StepNetworks: Sendable {
         guard let obstacle = MachineNetwork.obstacle() else { return }
         switch settings.mode {
         case .bridge: throw .unsupported("steps can have no network of their own: \(obstacle); or choose another mode")
-        case .automatic: report(obstacle)
+        case .automatic: note(obstacle: obstacle)
         case .host, .none: break
         }
+    }
+
+    private func note(obstacle: String?) {
+        state.withLock { $0.obstacle = obstacle }
+        if let obstacle { report(obstacle) }
     }
 
     private func report(_ obstacle: String) {
@@ -111,27 +126,66 @@ final class StepNetworks: Sendable {
         do {
             let router = try connectedRouter()
             try router.connectUplink()
+            if isProbeDue(maxAge: Self.probeInterval) { state.withLock { $0.isProbed = false } }
             let ready = state.withLock { $0.ready.popLast() }
             fill(router)
-            return .own(try ready ?? router.connectStep(), router)
+            let network = try ready ?? router.connectStep()
+            note(obstacle: nil)
+            return .own(network, router)
         } catch {
             let reason = MachineNetwork.obstacle() ?? "\(error)"
+            note(obstacle: reason)
             guard settings.mode == .automatic else {
                 throw OperationError.unsupported("the node cannot give the step a network: \(reason)")
             }
-            report(reason)
             return .none(reason: reason)
         }
     }
 
-    /// A step that finds no way out is told why.
-    private func lookForFirewall(_ router: StepRouter) {
-        let blockade = router.blockade()
-        state.withLock { state in
-            state.blockade = blockade
-            state.isProbed = true
+    /// Why steps that use the default network have none; nil if no such problem is known.
+    var problem: String? {
+        settings.mode == .none
+            ? "the node runs with --network-mode none" : state.withLock { $0.obstacle ?? $0.blockade }
+    }
+
+    /// The last time that a probe failed.
+    var failedAt: ContinuousClock.Instant? { state.withLock(\.failedAt) }
+
+    /// Whether steps have networks of their own, and no probe started within `maxAge`; nil accepts any age.
+    func isProbeDue(maxAge: Duration?) -> Bool {
+        guard isNeeded(.unset) else { return false }
+        guard let last = state.withLock(\.probedAt) else { return true }
+        return maxAge.map { last.duration(to: .now) >= $0 } ?? false
+    }
+
+    /// Sends a packet along the path of steps, unless that was done within `maxAge`.
+    func probe(maxAge: Duration?) {
+        let requested = ContinuousClock.now
+        probing.withLock { _ in
+            // Callers that waited for the lock together share one probe.
+            guard isProbeDue(maxAge: maxAge.map { $0 + requested.duration(to: .now) }) else { return }
+            let start = ContinuousClock.now
+            let passed = sendProbe()
+            state.withLock { state in
+                state.probedAt = start
+                if !passed { state.failedAt = .now }
+            }
         }
-        if let blockade { report(blockade) }
+    }
+
+    private func sendProbe() -> Bool {
+        do {
+            let router = try connectedRouter()
+            try router.connectUplink()
+            note(obstacle: nil)
+            let blockade = router.blockade()
+            state.withLock { $0.blockade = blockade }
+            if let blockade { report(blockade) }
+            return blockade == nil
+        } catch {
+            if !state.withLock(\.isClosed) { note(obstacle: MachineNetwork.obstacle() ?? "\(error)") }
+            return false
+        }
     }
 
     /// What a step that failed should know of its network; nil when that was as it should be.
@@ -168,7 +222,7 @@ final class StepNetworks: Sendable {
     /// Looks through the networks that steps gave back and makes more when few are ready, on a thread beside the steps.
     fileprivate func fill(_ router: StepRouter) {
         let (isDue, last) = state.withLock { state in
-            guard !state.isFilling, !state.isClosed, state.isWanting else {
+            guard !state.isFilling, !state.isClosed, state.isWanting || !state.isProbed else {
                 return (false, nil as BlockingThread.Pending<Void>?)
             }
             state.isFilling = true
@@ -189,7 +243,8 @@ final class StepNetworks: Sendable {
             }
             if isEnough { return }
             if state.withLock({ !$0.isProbed && !$0.isWanting }) {
-                lookForFirewall(router)
+                probe(maxAge: Self.probeInterval)
+                state.withLock { $0.isProbed = true }
                 continue
             }
             // One that was used goes, and its addresses with it.
@@ -232,10 +287,12 @@ final class StepNetworks: Sendable {
             }
         }
         filling?.wait()
-        state.withLock { state in
-            state.ready = []
-            state.returned = []
-            state.router = nil
+        probing.withLock { _ in
+            state.withLock { state in
+                state.ready = []
+                state.returned = []
+                state.router = nil
+            }
         }
         router?.close()
     }

@@ -41,6 +41,20 @@ package final class StepExecutor: Sendable {
         BlockingThread.detach { [networks] in networks.warmUp() }
     }
 
+    /// Why steps that use the default network have none, with the remedy; nil if no such problem is known.
+    package var networkProblem: String? { networks.problem }
+
+    /// Finds out whether steps get a network, and updates `networkProblem`.
+    ///
+    /// A result that is younger than `maxAge` is reused; nil reuses any.
+    package func probeNetwork(maxAge: Duration?) async {
+        guard networks.isProbeDue(maxAge: maxAge) else { return }
+        try? await BlockingThread.run { [networks] in networks.probe(maxAge: maxAge) }
+    }
+
+    /// The last time that a probe found the network of steps broken.
+    package var networkFailedAt: ContinuousClock.Instant? { networks.failedAt }
+
     /// Keeps steps from these ports, but those with the node's own network.
     package func close(_ ports: ClosedPorts) async throws {
         try await BlockingThread.run { [networks] in try networks.close(ports) }

@@ -65,6 +65,11 @@ struct NamespaceNetwork: Sendable {
         return sum
     }
 
+    /// The arguments that run a command in a node's network namespace.
+    func command(on name: String, _ arguments: [String]) -> [String] {
+        ["nsenter", "--net=/run/netns/\(namespace(of: name))"] + arguments
+    }
+
     // MARK: Partitions
 
     private static let cutTable = "peerbuild_cut"

@@ -7,6 +7,7 @@ struct ClusterStatus: Decodable, Sendable {
         var incarnation: UInt64
         var cacheKeys: Int
         var conditions: [String]
+        var platforms: [String]
         var loadAgeSeconds: Double
         var cpuBusy: Double
         var memoryFree: Int
@@ -55,6 +56,7 @@ struct ClusterStatus: Decodable, Sendable {
     var links: [Link]
 
     func state(of name: String) -> String? { members.first { $0.name == name }?.state }
+    func conditions(of name: String) -> [String] { members.first { $0.name == name }?.conditions ?? [] }
     var alive: Set<String> { Set(members.filter { $0.state == "alive" }.map(\.name)) }
 }
 

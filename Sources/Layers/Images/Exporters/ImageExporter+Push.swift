@@ -18,23 +18,6 @@ extension ImageExporter {
         return image.response.merging(input.responseMetadata) { own, _ in own }
     }
 
-    /// Whether an image that another node has pushed is where its names lead from here.
-    ///
-    /// `localhost` is another machine there. `response` is what the exporter there has returned.
-    package func isPushed(_ response: [String: String], as input: ExportInput) async throws -> Bool {
-        guard try input.flag("push", default: false),
-            let digest = response["containerimage.digest"].flatMap({ Digest($0) })
-        else { return true }
-        let isInsecure = try input.flag("registry.insecure", default: false)
-        for name in (response["image.name"] ?? "").split(separator: ",") {
-            guard let name = try? Reference(parsing: String(name)) else { continue }
-            let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure)
-            guard repository.isOfThisMachine else { continue }
-            guard (try? await repository.hasManifest(digest)) == true else { return false }
-        }
-        return true
-    }
-
     /// Pushes blobs and configs, then manifests, then the root under its tag.
     func push(_ image: AssembledImage, to name: Reference, isInsecure: Bool, byDigest: Bool) async throws {
         let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure)
@@ -79,5 +62,12 @@ extension ImageExporter {
     private func put(_ manifest: Descriptor, as name: String, to repository: Repository) async throws {
         let bytes = try content.read(manifest.digest)
         try await repository.putManifest(bytes, mediaType: manifest.mediaType, as: name)
+    }
+}
+
+extension ExportInput {
+    /// Whether the export pushes to a registry on this machine's loopback.
+    package func pushesToLoopback() throws -> Bool {
+        try flag("push", default: false) && names().contains { RegistryClient.isLoopback($0.host) }
     }
 }

@@ -61,7 +61,9 @@ package final class ImageShare: ImageSharing {
     package func bring(_ blob: Descriptor, from source: SharedSource) async throws {
         while !content.contains(blob.digest) {
             try Task.checkCancellation()
-            let plan = plan(for: blob.digest, isAsked: false)
+            // An owner on another machine would ask the registry on its own loopback.
+            let isPrivate = RegistryClient.isLoopback(source.reference.host) && !dialer.sharesLoopback
+            let plan = plan(for: blob.digest, isAsked: isPrivate)
             let (flight, isMine) = try begin(blob, plan)
             // After another's failure this build tries itself: it may have the login that the other lacked.
             guard isMine else {

@@ -12,7 +12,7 @@ struct CacheLayers: Sendable {
     let build: Build
     let node: HomeParts
     let cache: CacheOption
-    /// Whether the place is open to this node alone: a directory of the client's.
+    /// Whether the place is open to this node alone: a directory of the client's, or a server on loopback.
     let stayHome: Bool
 
     private var pushes: CachePushService { CachePushService(node.pushes) }

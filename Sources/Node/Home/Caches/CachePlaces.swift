@@ -1,7 +1,10 @@
 internal import CacheExchange
 internal import Executing
 internal import Images
+internal import OCI
+internal import Peers
 internal import Ports
+internal import Registry
 
 /// One `--cache-to`, checked.
 struct CacheDestination: Sendable {
@@ -47,7 +50,8 @@ extension HomeParts {
             title: target.place.exportTitle, isInline: target.place == .inline, hasEverything: target.mode == .max,
             ignoresErrors: target.ignoresErrors,
             forcedCompression: target.isCompressionForced ? target.compression : nil,
-            staysHome: target.place.isOfClient, option: option, remarks: target.remarks
+            staysHome: target.place.isOfClient || target.place.isOnLoopback && !dialer.sharesLoopback, option: option,
+            remarks: target.remarks
         ) {
             guard let writer = try stores.writer(to: target) else {
                 throw BuildError("a cache of type \(option.type) has no place of its own")
@@ -59,6 +63,15 @@ extension HomeParts {
 
 extension CacheTarget.Place {
     fileprivate var isOfClient: Bool { if case .directory = self { true } else { false } }
+
+    fileprivate var isOnLoopback: Bool {
+        switch self {
+        case .registry(let reference, _): RegistryClient.isLoopback(reference.host)
+        case .github(let place): RegistryClient.isLoopback(place.url)
+        case .bucket(let place): place.endpoint.map(RegistryClient.isLoopback) ?? false
+        case .directory, .inline: false
+        }
+    }
 
     /// What progress calls an export there (the words of BuildKit).
     fileprivate var exportTitle: String {

@@ -27,7 +27,7 @@ struct DrainService: Sendable {
         guard let name, name != "\(cluster.selfID)", name != cluster.name(of: cluster.selfID) else {
             return try await carryOut(wish, tell)
         }
-        let members = cluster.livePeers.filter { $0.name == name || "\($0.id)" == name }
+        let members = cluster.upPeers.filter { $0.name == name || "\($0.id)" == name }
         guard let member = members.first else { throw NodeError.unknownMember(name) }
         guard members.count == 1 else { throw DrainError.ambiguous(name, ids: members.map(\.id)) }
         let stream = try await Self.heard(from: member) { try await cluster.open(.drain, to: member.id) }

@@ -57,6 +57,9 @@ package actor ClusterShell: PeerDialer {
     private var standing: [Standing: String] = [:]
     private let view = Mutex(KnownMembers())
     private let draining = Mutex(false)
+    private let stalled = Mutex(StalledPeers())
+    /// Peers to which no stream could be opened since `takeFailedDials`.
+    private let failedDials = Mutex<Set<PeerID>>([])
     /// Another process keeps this node's identity: what the membership knew then says nothing of now.
     private var hasGivenUp = false
 
@@ -180,13 +183,42 @@ package actor ClusterShell: PeerDialer {
 
     private func report(_ change: MemberChange) {
         let member = change.member
-        view.withLock { $0.update(member) }
+        let before = view.withLock { known in
+            defer { known.update(member) }
+            return known.members[member.id]
+        }
+        if !member.isUp || change.kind == .restarted { stalled.withLock { _ = $0.peers.remove(member.id) } }
+        if let before, before.isUp { reportStall(of: member, wasAllowed: stalls.allows(before)) }
         if change.kind != .load, change.kind != .holdings {
             logger.info(
                 "member \(change.kind.rawValue)",
                 metadata: ["member": "\(change.member.name)", "address": "\(change.member.address)"])
         }
         tell(.changed(change))
+    }
+
+    // MARK: Stalled transfers
+
+    /// The nodes whose transfers stall; `livePeers` leaves them out.
+    package nonisolated var stalls: StalledPeers { stalled.withLock { $0 } }
+
+    func changeStalls(_ change: @Sendable (inout StalledPeers) -> Void) {
+        let before = stalls
+        stalled.withLock { change(&$0) }
+        for member in upPeers { reportStall(of: member, wasAllowed: before.allows(member)) }
+    }
+
+    /// Reports the start and the end of a stall like those of a partition, so that both sides reconcile their results.
+    private func reportStall(of member: Member, wasAllowed: Bool) {
+        guard member.isUp, member.id != selfID, stalls.allows(member) != wasAllowed else { return }
+        tell(.changed(MemberChange(kind: wasAllowed ? .suspected : .returned, member: member)))
+    }
+
+    nonisolated func takeFailedDials() -> Set<PeerID> {
+        failedDials.withLock { peers in
+            defer { peers = [] }
+            return peers
+        }
     }
 
     func tell(_ item: News) {
@@ -271,7 +303,10 @@ package actor ClusterShell: PeerDialer {
 
     // MARK: PeerDialer
 
-    package nonisolated var livePeers: [Member] {
+    package nonisolated var livePeers: [Member] { upPeers.filter(stalls.allows) }
+
+    /// The live peers and those whose transfers stall, by id.
+    package nonisolated var upPeers: [Member] {
         view.withLock { known in known.members.values.filter { $0.isUp && $0.id != selfID } }.sorted { $0.id < $1.id }
     }
 
@@ -284,8 +319,13 @@ package actor ClusterShell: PeerDialer {
         guard let member = view.withLock({ $0.members[peer] }), member.isUp else {
             throw PeerCallError.unknownPeer(peer)
         }
-        return try await openUnlessCancelled { [links] in
-            try await links.open(service.rawValue, to: member.address, expecting: peer, priority: priority)
+        return try await openUnlessCancelled { [self, links] in
+            do {
+                return try await links.open(service.rawValue, to: member.address, expecting: peer, priority: priority)
+            } catch let error as WireError {
+                failedDials.withLock { _ = $0.insert(peer) }
+                throw error
+            }
         }
     }
 

@@ -568,6 +568,48 @@ package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
   fileprivate var _chain: Peerbuild_Peer_V1_Chain? = nil
 }
 
+/// The requirements for the node of a vertex. The executor checks them, and rebalances its queue by them.
+package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Empty for any.
+  package var platform: String = String()
+
+  package var nativeOnly: Bool = false
+
+  package var entitlements: [String] = []
+
+  package var labels: [Peerbuild_Peer_V1_Constraints.Label] = []
+
+  package var devices: [String] = []
+
+  package var needsNetwork: Bool = false
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Label: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// "id" or "labels.KEY".
+    package var field: String = String()
+
+    /// An operator of containerd's filters; empty tests for presence.
+    package var comparison: String = String()
+
+    package var value: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package init() {}
+}
+
 /// Service "execute": run one vertex. Cancelled by resetting the stream. Any message after the request says that the build
 /// moves to another home: the step goes on as if the link had broken.
 package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable {
@@ -660,6 +702,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     get {_storage._shunned}
     set {_uniqueStorage()._shunned = newValue}
   }
+
+  package var constraints: Peerbuild_Peer_V1_Constraints {
+    get {_storage._constraints ?? Peerbuild_Peer_V1_Constraints()}
+    set {_uniqueStorage()._constraints = newValue}
+  }
+  /// Returns true if `constraints` has been explicitly set.
+  package var hasConstraints: Bool {_storage._constraints != nil}
+  /// Clears the value of `constraints`. Subsequent reads from it will return its default value.
+  package mutating func clearConstraints() {_uniqueStorage()._constraints = nil}
 
   /// Of the most urgent build that wants it: below 0 low, above 0 high.
   package var priority: Int32 {
@@ -800,6 +851,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .givenBackFor(newValue)}
   }
 
+  /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
+  package var rejected: UInt32 {
+    get {
+      if case .rejected(let v)? = event {return v}
+      return 0
+    }
+    set {event = .rejected(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
@@ -814,6 +874,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     case busy(Bool)
     /// The step has not begun, and this node has a free slot: place it there.
     case givenBackFor(UInt64)
+    /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
+    case rejected(UInt32)
 
   }
 
@@ -2543,9 +2605,104 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
   }
 }
 
+nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".Constraints"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.platform) }()
+      case 2: try { try decoder.decodeSingularBoolField(value: &self.nativeOnly) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
+      case 4: try { try decoder.decodeRepeatedMessageField(value: &self.labels) }()
+      case 5: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
+      case 6: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.platform.isEmpty {
+      try visitor.visitSingularStringField(value: self.platform, fieldNumber: 1)
+    }
+    if self.nativeOnly != false {
+      try visitor.visitSingularBoolField(value: self.nativeOnly, fieldNumber: 2)
+    }
+    if !self.entitlements.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 3)
+    }
+    if !self.labels.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.labels, fieldNumber: 4)
+    }
+    if !self.devices.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.devices, fieldNumber: 5)
+    }
+    if self.needsNetwork != false {
+      try visitor.visitSingularBoolField(value: self.needsNetwork, fieldNumber: 6)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_Constraints, rhs: Peerbuild_Peer_V1_Constraints) -> Bool {
+    if lhs.platform != rhs.platform {return false}
+    if lhs.nativeOnly != rhs.nativeOnly {return false}
+    if lhs.entitlements != rhs.entitlements {return false}
+    if lhs.labels != rhs.labels {return false}
+    if lhs.devices != rhs.devices {return false}
+    if lhs.needsNetwork != rhs.needsNetwork {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_Constraints.protoMessageName + ".Label"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}field\0\u{1}comparison\0\u{1}value\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.field) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.comparison) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.value) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.field.isEmpty {
+      try visitor.visitSingularStringField(value: self.field, fieldNumber: 1)
+    }
+    if !self.comparison.isEmpty {
+      try visitor.visitSingularStringField(value: self.comparison, fieldNumber: 2)
+    }
+    if !self.value.isEmpty {
+      try visitor.visitSingularStringField(value: self.value, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_Constraints.Label, rhs: Peerbuild_Peer_V1_Constraints.Label) -> Bool {
+    if lhs.field != rhs.field {return false}
+    if lhs.comparison != rhs.comparison {return false}
+    if lhs.value != rhs.value {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2564,6 +2721,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
     var _movable: Bool = false
     var _shunned: [UInt64] = []
+    var _constraints: Peerbuild_Peer_V1_Constraints? = nil
     var _priority: Int32 = 0
     var _outlook: Peerbuild_Peer_V1_Outlook? = nil
     var _keyInBuild: Data = Data()
@@ -2595,6 +2753,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _prefetch = source._prefetch
       _movable = source._movable
       _shunned = source._shunned
+      _constraints = source._constraints
       _priority = source._priority
       _outlook = source._outlook
       _keyInBuild = source._keyInBuild
@@ -2634,6 +2793,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
+        case 63: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
         case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
         case 100: try { try decoder.decodeSingularMessageField(value: &_storage._outlook) }()
         case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
@@ -2699,6 +2859,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._shunned.isEmpty {
         try visitor.visitPackedFixed64Field(value: _storage._shunned, fieldNumber: 62)
       }
+      try { if let v = _storage._constraints {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 63)
+      } }()
       if _storage._priority != 0 {
         try visitor.visitSingularSInt32Field(value: _storage._priority, fieldNumber: 70)
       }
@@ -2739,6 +2902,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._prefetch != rhs_storage._prefetch {return false}
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}
+        if _storage._constraints != rhs_storage._constraints {return false}
         if _storage._priority != rhs_storage._priority {return false}
         if _storage._outlook != rhs_storage._outlook {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
@@ -2794,7 +2958,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0\u{4}5given_back_for\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0\u{4}5given_back_for\0\u{1}rejected\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2886,6 +3050,14 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .givenBackFor(v)
         }
       }()
+      case 61: try {
+        var v: UInt32?
+        try decoder.decodeSingularFixed32Field(value: &v)
+        if let v = v {
+          if self.event != nil {try decoder.handleConflictingOneOf()}
+          self.event = .rejected(v)
+        }
+      }()
       default: break
       }
     }
@@ -2928,6 +3100,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
     case .givenBackFor?: try {
       guard case .givenBackFor(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularFixed64Field(value: v, fieldNumber: 60)
+    }()
+    case .rejected?: try {
+      guard case .rejected(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularFixed32Field(value: v, fieldNumber: 61)
     }()
     case nil: break
     }

@@ -20,5 +20,8 @@ struct linux_overlay {
 /// Mounts an overlay. Returns 0, or an errno value; `*stage` then names the call that failed.
 int linux_mount_overlay(const struct linux_overlay *overlay, const char **stage);
 
+/// Mounts binfmt_misc without attaching it to a directory. Returns a descriptor of its root, or -errno.
+int linux_open_binfmt_misc(void);
+
 /// Unmounts `target`; when it is busy it is detached and goes away with its last user. Returns 0 or an errno value.
 int linux_unmount(const char *target);

@@ -63,3 +63,6 @@ int linux_accept(int listener);
 /// tcpi_delivery_rate of a TCP socket, bytes a second, 0 before anything was measured, or -errno. `is_lower_bound` is set
 /// when the sender had too little to send, so that the network may carry more.
 int64_t linux_delivery_rate(int socket, int *is_lower_bound);
+
+/// tcpi_retransmits of a TCP socket: consecutive retransmission timeouts of its oldest unacknowledged segment, or -errno.
+int linux_retransmissions(int socket);

@@ -1,0 +1,76 @@
+package import ClusterModel
+internal import LLB
+internal import OCI
+package import Solver
+internal import Synchronization
+package import Worker
+
+/// This node's current capabilities, and the executor's check of a step against them.
+package final class LocalCapabilities: Sendable {
+    /// How long emulators and devices are not detected again.
+    private static let detectionInterval = Duration.seconds(3)
+
+    /// The parts of the node's description that do not change while it runs.
+    private let configured: KnownNode
+    private let devices: DeviceListing
+    private let steps: StepExecutor
+    private let detected = Mutex<(capabilities: NodeCapabilities, at: ContinuousClock.Instant)?>(nil)
+
+    /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
+    package init(_ configured: KnownNode, devices: DeviceListing, steps: StepExecutor) {
+        self.configured = configured
+        self.devices = devices
+        self.steps = steps
+    }
+
+    /// Detects the emulators and devices of this machine.
+    package static func detect(_ devices: DeviceListing) -> NodeCapabilities {
+        NodeCapabilities(emulators: Emulation.architectures).union(devices.devices.isEmpty ? [] : .devices)
+    }
+
+    /// The entitlements that this node's operator allows.
+    package var entitlements: [String] { configured.capabilities.entitlements }
+
+    /// The description of this node, without its load.
+    package var node: KnownNode {
+        var node = configured
+        node.capabilities.formUnion(
+            detected.withLock { last in
+                if let last, ContinuousClock.now - last.at < Self.detectionInterval { return last.capabilities }
+                let capabilities = Self.detect(devices)
+                last = (capabilities, .now)
+                return capabilities
+            })
+        if steps.networkProblem != nil { node.capabilities.insert(.noStepNetwork) }
+        return node
+    }
+
+    /// Detects emulators and devices again if the constraints depend on them: they may have been installed just now.
+    package func refresh(for constraints: PlacementConstraints) {
+        let isForeign = constraints.platform.map { $0.architecture != Platform.host.architecture } ?? false
+        if isForeign || !constraints.devices.isEmpty { detected.withLock { $0 = nil } }
+    }
+
+    /// Whether this node may run the vertex. Gossip can be out of date, and only this node's policy grants entitlements.
+    ///
+    /// `awaitsProbe` waits for the first probe of the step network, which is pointless without another node to go to.
+    func admits(_ execution: Execution, awaitsProbe: Bool) async -> Bool {
+        var constraints = execution.constraints
+        constraints.excludedNodes = []
+        if case .exec(let exec) = execution.operation.op {
+            constraints.entitlements = exec.requiredEntitlements.filter(execution.entitlements.contains)
+        }
+        if constraints.needsNetwork, awaitsProbe { await steps.probeNetwork(maxAge: nil) }
+        refresh(for: constraints)
+        return constraints.isSatisfied(by: node)
+    }
+
+    /// Whether a step that needed a network failed while this node had none, so that the failure may not be its own.
+    func lostNetwork(
+        during execution: Execution, since start: ContinuousClock.Instant, _ error: any Error
+    ) async -> Bool {
+        guard execution.constraints.needsNetwork, case OperationError.exit = error else { return false }
+        await steps.probeNetwork(maxAge: .zero)
+        return steps.networkFailedAt.map { $0 > start } ?? false
+    }
+}

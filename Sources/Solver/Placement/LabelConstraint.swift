@@ -1,0 +1,85 @@
+internal import ClusterModel
+internal import SourcePolicies
+
+/// A condition on a node's id or on one of its labels, with the semantics of containerd's filters.
+package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
+    /// The comparison; raw values are containerd's operators.
+    package enum Operator: String, Sendable {
+        case exists = ""
+        case equals = "=="
+        case differs = "!="
+        case matches = "~="
+    }
+
+    private static let labelPrefix = "labels."
+
+    /// `id`, or `labels.` followed by a label's key.
+    package let field: String
+    package let comparison: Operator
+    package let value: String
+    /// Patterns come from clients, so matching has to take linear time.
+    private let regex: LinearRegex?
+
+    /// Creates a condition on a field.
+    ///
+    /// - Throws: `VertexFailure` for an unknown field or an invalid regular expression.
+    package init(field: String, _ comparison: Operator, _ value: String = "") throws(VertexFailure) {
+        guard field == "id" || field.hasPrefix(Self.labelPrefix) else {
+            throw VertexFailure("invalid worker constraint: unknown field \"\(field)\"; use id or labels.KEY")
+        }
+        self.field = field
+        self.comparison = comparison
+        self.value = value
+        do { regex = comparison == .matches ? try LinearRegex(value) : nil } catch {
+            throw VertexFailure("invalid worker constraint on \(field): \(error)")
+        }
+    }
+
+    /// Parses `KEY=VALUE` or `KEY!=VALUE`, the forms of `--constraint`; nil for other text.
+    package init?(flag text: String) {
+        guard let sign = text.firstIndex(of: "=") else { return nil }
+        let isNegated = text[..<sign].hasSuffix("!")
+        let key = text[..<sign].dropLast(isNegated ? 1 : 0)
+        guard !key.isEmpty else { return nil }
+        // Docker Swarm and containerd write `==`.
+        let value = text[sign...].dropFirst(text[sign...].hasPrefix("==") ? 2 : 1)
+        try? self.init(field: Self.labelPrefix + key, isNegated ? .differs : .equals, String(value))
+    }
+
+    /// The label's key; nil for a condition on the id.
+    private var key: String? { field == "id" ? nil : String(field.dropFirst(Self.labelPrefix.count)) }
+
+    private var subject: String { key.map { "label \($0)" } ?? "id" }
+
+    private func value(at node: KnownNode) -> String? {
+        guard let key else { return "\(node.peer)" }
+        return node.label(key)
+    }
+
+    /// A missing label counts as empty for `!=` and `~=`.
+    func isSatisfied(by node: KnownNode) -> Bool {
+        let actual = value(at: node)
+        return switch comparison {
+        case .exists: actual != nil
+        case .equals: actual == value
+        case .differs: actual ?? "" != value
+        case .matches: regex?.matches(actual ?? "") == true
+        }
+    }
+
+    /// Describes what the node has in place of the required value.
+    func mismatch(at node: KnownNode) -> String {
+        value(at: node).map { "has \(subject)=\($0)" } ?? "has no \(subject)"
+    }
+
+    package var description: String { subject + (comparison == .equals ? "=" : comparison.rawValue) + value }
+
+    package static func == (left: LabelConstraint, right: LabelConstraint) -> Bool {
+        left.field == right.field && left.comparison == right.comparison && left.value == right.value
+    }
+
+    package func hash(into hasher: inout Hasher) {
+        hasher.combine(field)
+        hasher.combine(value)
+    }
+}

@@ -1,0 +1,154 @@
+package import ClusterModel
+package import OCI
+
+/// The requirements that a node has to meet to run a vertex.
+///
+/// The coordinator places by them, a node with a queue rebalances by them, and the executor checks them before it runs the
+/// vertex. See docs/decisions/005-placement-constraints.md.
+package struct PlacementConstraints: Hashable, Sendable {
+    /// The platform whose programs the node has to run; nil for any.
+    package var platform: Platform?
+    /// Whether an emulator satisfies `platform`.
+    package var allowsEmulation = true
+    /// The entitlements that the node has to allow.
+    package var entitlements: [String] = []
+    /// Conditions on the node's labels; all of them have to hold.
+    package var labels: [LabelConstraint] = []
+    /// The CDI devices that the node has to have. Only the executor knows whether it has these very devices.
+    package var devices: [String] = []
+    /// Whether the node has to give steps a network.
+    package var needsNetwork = false
+    /// The coordinator, if no other node may run the vertex.
+    package var coordinator: PeerID?
+    /// Nodes that must not get the vertex, for example because it failed there.
+    package var excludedNodes: [PeerID] = []
+
+    package init(platform: Platform? = nil) { self.platform = platform }
+
+    /// Whether the node meets all requirements. Its load and health are not considered.
+    package func isSatisfied(by node: KnownNode) -> Bool {
+        !excludedNodes.contains(node.peer) && unmet(by: node).isEmpty
+    }
+
+    /// Returns the constraints to enforce in a cluster of these nodes.
+    ///
+    /// A platform or a network that no suitable node has is not required: a single builder would try the step too, and
+    /// many such steps succeed. Emulation is ruled out while a node can take the step natively.
+    package func resolved(among nodes: [KnownNode]) -> PlacementConstraints {
+        guard platform != nil || needsNetwork else { return self }
+        // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
+        func isOffered(_ constraints: PlacementConstraints) -> Bool {
+            nodes.contains { $0.standing != .unable && constraints.unmet(by: $0).isEmpty }
+        }
+        var resolved = self
+        resolved.needsNetwork = false
+        if !isOffered(resolved) { resolved.platform = nil }
+        resolved.needsNetwork = needsNetwork
+        if !isOffered(resolved) { resolved.needsNetwork = false }
+        var native = resolved
+        native.allowsEmulation = false
+        let runsNatively =
+            native.platform != nil
+            && nodes.contains { !$0.isSuspect && $0.standing < .draining && native.isSatisfied(by: $0) }
+        return runsNatively ? native : resolved
+    }
+
+    /// Names the requirements that nodes do not meet and, for each node, why it cannot run the vertex.
+    ///
+    /// - Returns: nil if no node lacks a capability, so that the requirements are not the cause.
+    package func explanation(among nodes: [KnownNode]) -> String? {
+        var required: [Requirement] = []
+        var reasons: [(text: String, names: [String])] = []
+        for node in nodes.sorted(by: { $0.name < $1.name }) {
+            let missing = unmet(by: node)
+            required += missing.filter { $0 != .coordinator && !required.contains($0) }
+            let lacks = missing.contains(.coordinator) ? [.coordinator] : missing
+            let text = lacks.isEmpty ? state(of: node) : lacks.map { $0.mismatch(at: node) }.joined(separator: " and ")
+            if let index = reasons.firstIndex(where: { $0.text == text }) {
+                reasons[index].names.append(node.name)
+            } else {
+                reasons.append((text, [node.name]))
+            }
+        }
+        guard !required.isEmpty else { return nil }
+        let lines = reasons.prefix(Self.listedMax).map { Self.list($0.names) + ": " + $0.text }
+        let rest = reasons.count > Self.listedMax ? ["`peerbuild status` lists the other nodes"] : []
+        return "the step requires \(required.map(\.name).joined(separator: " and ")), which no available node offers "
+            + "(\((lines + rest).joined(separator: "; "))); \(required[0].remedy)"
+    }
+
+    /// Reasons, and names for each reason, that an error message lists: clusters have hundreds of nodes.
+    private static let listedMax = 8
+
+    private static func list(_ names: [String]) -> String {
+        let more = names.count > listedMax ? " and \(names.count - listedMax) more" : ""
+        return names.prefix(listedMax).joined(separator: ", ") + more
+    }
+
+    /// Why a node that meets the requirements does not get the vertex.
+    private func state(of node: KnownNode) -> String {
+        if excludedNodes.contains(node.peer) { return "has already failed the step" }
+        return node.standing == .draining ? "is cordoned or draining" : "cannot run steps"
+    }
+
+    private func unmet(by node: KnownNode) -> [Requirement] {
+        var unmet: [Requirement] = []
+        if let coordinator, coordinator != node.peer { unmet.append(.coordinator) }
+        for name in entitlements where !node.capabilities.entitlements.contains(name) {
+            unmet.append(.entitlement(name))
+        }
+        for label in labels where !label.isSatisfied(by: node) { unmet.append(.label(label)) }
+        if let device = devices.first, !node.capabilities.contains(.devices) { unmet.append(.device(device)) }
+        if let platform, !node.runsNatively(platform), !(allowsEmulation && node.emulates(platform)) {
+            unmet.append(.platform(platform))
+        }
+        if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
+        return unmet
+    }
+}
+
+/// One requirement, with its texts for error messages.
+private enum Requirement: Hashable {
+    case coordinator
+    case entitlement(String)
+    case label(LabelConstraint)
+    case device(String)
+    case platform(Platform)
+    case network
+
+    var name: String {
+        switch self {
+        case .coordinator: "the coordinator"
+        case .entitlement(let name): "the entitlement \(name)"
+        case .label(let label): "\(label)"
+        case .device(let name): "the device \(name)"
+        case .platform(let platform): "the platform \(platform)"
+        case .network: "a network"
+        }
+    }
+
+    func mismatch(at node: KnownNode) -> String {
+        switch self {
+        case .coordinator: "may not use the client's secrets, because the cluster has no key"
+        case .entitlement(let name): "does not allow \(name)"
+        case .label(let label): label.mismatch(at: node)
+        // BuildKit's message.
+        case .device(let name): "required device \"\(name)\" is not registered"
+        case .platform(let platform):
+            "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
+                + platform.architecture
+        case .network: "gives steps no network"
+        }
+    }
+
+    var remedy: String {
+        switch self {
+        case .coordinator: "give the nodes a key with --cluster-key-file"
+        case .entitlement(let name): "start a node with --allow-insecure-entitlement \(name)"
+        case .label: "change the constraint, or start a node with a matching --label"
+        case .device: "add a CDI specification of the device to /etc/cdi on a node"
+        case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
+        case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
+        }
+    }
+}

@@ -1,0 +1,42 @@
+/// The properties of a node that decide which steps it can run; part of its gossiped metadata.
+///
+/// The empty set describes an ordinary node: it allows no entitlement, has no emulator or device, and gives steps a network.
+package struct NodeCapabilities: OptionSet, Hashable, Sendable {
+    package let rawValue: UInt32
+
+    package init(rawValue: UInt32) { self.rawValue = rawValue }
+
+    /// Steps on the node have only loopback, unless they use the host's network.
+    package static let noStepNetwork = NodeCapabilities(rawValue: 1 << 0)
+    /// The node has at least one CDI device. Device names do not fit into gossip, so the executor checks them.
+    package static let devices = NodeCapabilities(rawValue: 1 << 1)
+
+    /// The entitlements that a node's policy controls, in the order of their bits.
+    package static let entitlementNames = ["network.host", "security.insecure"]
+    private static let entitlementShift = 2
+
+    /// The architectures for which a node can report an emulator, in the order of their bits.
+    private static let architectureNames = [
+        "amd64", "arm64", "riscv64", "ppc64le", "ppc64", "s390x", "386", "mips64le", "mips64", "mipsle", "mips",
+        "loong64", "sparc64", "arm",
+    ]
+    private static let architectureShift = 8
+
+    /// Creates the set with these entitlements and emulated architectures; unknown names are ignored.
+    package init(entitlements: [String] = [], emulators: [String] = []) {
+        let bits =
+            entitlements.compactMap { Self.entitlementNames.firstIndex(of: $0) }.map { $0 + Self.entitlementShift }
+            + emulators.compactMap { Self.architectureNames.firstIndex(of: $0) }.map { $0 + Self.architectureShift }
+        rawValue = bits.reduce(0) { $0 | 1 << UInt32($1) }
+    }
+
+    /// The entitlements that the node allows.
+    package var entitlements: [String] { names(Self.entitlementNames, from: Self.entitlementShift) }
+
+    /// The architectures for which the node has an emulator.
+    package var emulators: [String] { names(Self.architectureNames, from: Self.architectureShift) }
+
+    private func names(_ all: [String], from shift: Int) -> [String] {
+        all.indices.filter { rawValue & 1 << UInt32(shift + $0) != 0 }.map { all[$0] }
+    }
+}

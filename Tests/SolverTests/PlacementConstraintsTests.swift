@@ -1,0 +1,94 @@
+import ClusterModel
+import OCI
+import Solver
+import Testing
+
+@Suite struct PlacementConstraintsTests {
+    private static let amd64 = Platform(os: "linux", architecture: "amd64")
+    private static let arm64 = Platform(os: "linux", architecture: "arm64")
+
+    private func node(
+        _ number: UInt64, _ platform: Platform = Self.amd64, _ capabilities: NodeCapabilities = [],
+        standing: Standing = .well, labels: [String: String] = [:]
+    ) -> KnownNode {
+        var node = KnownNode(peer: PeerID(rawValue: number), standing: standing, platforms: [platform], slots: 1)
+        (node.name, node.capabilities, node.labels) = ("n\(number)", capabilities, labels)
+        return node
+    }
+
+    /// The names of the nodes that satisfy the constraints, as they are enforced in a cluster of these nodes.
+    private func eligible(_ constraints: PlacementConstraints, _ nodes: [KnownNode]) -> [String] {
+        nodes.filter(constraints.resolved(among: nodes).isSatisfied).map(\.name)
+    }
+
+    @Test func `a native node comes before an emulator, and an emulator before neither`() {
+        let wanted = PlacementConstraints(platform: Self.arm64)
+        let (plain, emulator) = (node(1), node(2, Self.amd64, NodeCapabilities(emulators: ["arm64"])))
+        #expect(eligible(wanted, [plain, emulator, node(3, Self.arm64)]) == ["n3"])
+        #expect(eligible(wanted, [plain, emulator]) == ["n2"])
+        #expect(eligible(wanted, [plain]) == ["n1"])
+    }
+
+    @Test func `an emulator takes over when the native node has failed the step`() {
+        var wanted = PlacementConstraints(platform: Self.arm64)
+        wanted.excludedNodes = [PeerID(rawValue: 3)]
+        let nodes = [node(1), node(2, Self.amd64, NodeCapabilities(emulators: ["arm64"])), node(3, Self.arm64)]
+        #expect(eligible(wanted, nodes) == ["n2"])
+    }
+
+    @Test func `a 64-bit node runs the 32-bit platform of its family natively`() {
+        let wanted = PlacementConstraints(platform: Platform(os: "linux", architecture: "386"))
+        #expect(eligible(wanted, [node(1, Self.arm64, NodeCapabilities(emulators: ["386"])), node(2)]) == ["n2"])
+    }
+
+    @Test func `a step runs without a network only if no node has one`() {
+        var wanted = PlacementConstraints()
+        wanted.needsNetwork = true
+        let isolated = node(1, Self.amd64, .noStepNetwork)
+        #expect(eligible(wanted, [isolated, node(2)]) == ["n2"])
+        #expect(eligible(wanted, [isolated, node(2, standing: .draining)]) == ["n2"])
+        #expect(eligible(wanted, [isolated]) == ["n1"])
+    }
+
+    @Test(arguments: [
+        ("disk=ssd", ["n1"]), ("disk==ssd", ["n1"]), ("disk!=ssd", ["n2", "n3"]), ("disk=", []),
+        ("org.mobyproject.buildkit.worker.hostname=n3", ["n3"]),
+    ])
+    func `a constraint flag selects nodes by label`(flag: String, expected: [String]) throws {
+        var wanted = PlacementConstraints()
+        wanted.labels = [try #require(LabelConstraint(flag: flag))]
+        let nodes = [node(1, labels: ["disk": "ssd"]), node(2, labels: ["disk": "hdd"]), node(3)]
+        #expect(eligible(wanted, nodes) == expected)
+    }
+
+    @Test(arguments: ["disk", "=ssd", "!=ssd", ""])
+    func `a constraint flag needs a key and an operator`(flag: String) {
+        #expect(LabelConstraint(flag: flag) == nil)
+    }
+
+    @Test func `the explanation names each requirement and what each node lacks`() throws {
+        var wanted = PlacementConstraints()
+        wanted.entitlements = ["security.insecure"]
+        wanted.labels = [try #require(LabelConstraint(flag: "disk=ssd"))]
+        let allows = NodeCapabilities(entitlements: ["security.insecure"])
+        let nodes = [
+            node(1, labels: ["disk": "ssd"]), node(2, Self.amd64, allows, labels: ["disk": "hdd"]),
+            node(3, Self.amd64, allows, standing: .draining, labels: ["disk": "ssd"]), node(4), node(5),
+        ]
+        let text = try #require(wanted.explanation(among: nodes))
+        for part in [
+            "requires the entitlement security.insecure and label disk=ssd", "n1: does not allow security.insecure;",
+            "n2: has label disk=hdd;", "n3: is cordoned", "--allow-insecure-entitlement security.insecure",
+            "n4, n5: does not allow security.insecure and has no label disk",
+        ] {
+            #expect(text.contains(part), "\(text)")
+        }
+    }
+
+    @Test func `the explanation stays short in a large cluster`() throws {
+        var wanted = PlacementConstraints()
+        wanted.labels = [try #require(LabelConstraint(flag: "rack=0"))]
+        let nodes = (1...500).map { (number: UInt64) in node(number, labels: ["rack": "\(1 + number % 20)"]) }
+        #expect(try #require(wanted.explanation(among: nodes)).count < 1_000)
+    }
+}
