@@ -121,6 +121,62 @@ extension EndToEnd {
             }
         }
 
+        /// The commands that set up a firewall that forwards nothing and explicitly denies port 81, and that list its rules.
+        private static func firewall(_ kind: String) -> (setup: String, listing: String) {
+            guard kind == "firewalld" else {
+                let setup = """
+                    \(kind) -F; \(kind) -N DOCKER-USER; \(kind) -P FORWARD DROP && \(kind) -A FORWARD -j DOCKER-USER &&
+                    \(kind) -A DOCKER-USER -p tcp --dport 81 -j REJECT
+                    """
+                return (setup, "\(kind) -S")
+            }
+            let setup = """
+                nft 'add table inet firewalld; delete table inet firewalld; table inet firewalld {
+                    chain filter_FORWARD {
+                        type filter hook forward priority filter + 10; ct state established,related accept;
+                        tcp dport 81 reject; reject with icmpx admin-prohibited;
+                    }; }'
+                """
+            return (setup, "nft list table inet firewalld")
+        }
+
+        @Test(arguments: ["iptables-nft", "iptables-legacy", "firewalld"])
+        func `steps have a network and stay isolated behind a firewall that forwards nothing`(kind: String) async throws
+        {
+            try await withWorkspace { workspace in
+                let network = try await NamespaceNetwork.make(["a", "web"], in: workspace)
+                let (setup, listing) = Self.firewall(kind)
+                try await workspace.check(network.command(on: "a", ["sh", "-c", setup]))
+                let before = try await workspace.check(network.command(on: "a", ["sh", "-c", listing]))
+                let (own, web) = try (network.address(of: "a"), network.address(of: "web"))
+                for port in [80, 81] { try Self.serve(port, in: network.namespace(of: "web"), workspace) }
+                let cluster = try await TestCluster.start(["a"], in: workspace, network: network)
+                let node = try cluster["a"]
+                let targets = ["\(web):80", "\(web):81", "\(own):7946"]
+                let first = try await node.mustBuild(workspace.context(Self.dockerfile(targets)), base: cluster.base)
+                #expect(Self.open(first) == ["\(web):80"], "\(first.errors)")
+
+                // A machine that routes the steps' addresses to the node still cannot connect to a step.
+                let script = "ip -o -4 addr show eth0 | sed 's/.*inet /address=/'; sleep 600"
+                let build = try node.startBuild(workspace.context("FROM base\nRUN \(script)\n"), base: cluster.base)
+                let step: String = try await eventually("the step's address", state: { build.errors }) {
+                    build.errors.firstMatch(of: /address=([0-9.]+)\//).map { String($0.1) }
+                }
+                try await workspace.check(network.command(on: "web", ["ip", "route", "add", step, "via", own]))
+                let ping = try await workspace.run(network.command(on: "web", ["busybox", "ping", "-c1", "-W1", step]))
+                #expect(ping.status == 1, "\(ping.output) \(ping.errors)")
+                build.send(SIGINT)
+                _ = try await build.end()
+
+                // A reload removes the node's rules.
+                try await workspace.check(network.command(on: "a", ["sh", "-c", setup]))
+                try await node.mustBuild(
+                    workspace.context("FROM base\nRUN ping -c 1 -W 1 \(web)\n"), base: cluster.base)
+                try await node.stop()
+                #expect(try await workspace.check(network.command(on: "a", ["sh", "-c", listing])) == before)
+            }
+        }
+
         /// Tables and interfaces of nodes.
         private static func leftovers(in namespace: String, _ workspace: Workspace) async throws -> String {
             let enter = ["nsenter", "--net=/run/netns/\(namespace)"]

@@ -178,10 +178,11 @@ final class StepNetworks: Sendable {
             let router = try connectedRouter()
             try router.connectUplink()
             note(obstacle: nil)
+            let wasClosed = router.openFirewall()
             let blockade = router.blockade()
             state.withLock { $0.blockade = blockade }
             if let blockade { report(blockade) }
-            return blockade == nil
+            return blockade == nil && !wasClosed
         } catch {
             if !state.withLock(\.isClosed) { note(obstacle: MachineNetwork.obstacle() ?? "\(error)") }
             return false

@@ -8,8 +8,8 @@ internal import Tasks
 /// The way of steps out of this machine: a network namespace between theirs and the node's.
 ///
 /// It drops what steps must not reach: each other, and nodes. Nobody else's firewall has a say there, and it is gone with
-/// the node's process, however that ends. The node's network has one interface and one table of nftables more;
-/// that of a rootless node has neither, and a `UserUplink` leads out.
+/// the node's process, however that ends. The node's network has one interface and one table of nftables more, and rules for
+/// that interface in its `MachineFirewall`; that of a rootless node has none of these, and a `UserUplink` leads out.
 final class StepRouter: Sendable {
     /// Ranges to choose from, as none of the usual networks of clouds, Docker, Kubernetes and Podman is there.
     static let ranges = (0..<256).compactMap { AddressBlock("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
@@ -20,6 +20,8 @@ final class StepRouter: Sendable {
     private let ip: NetworkTool
     private let nft: NetworkTool
     private let router: NetworkNamespace
+    private let firewall: MachineFirewall
+    private let notice: @Sendable (String) -> Void
     /// Nil at a node with root.
     private let uplink: UserUplink?
     private let closed: Mutex<(ports: ClosedPorts, localAddresses: Set<String>)>
@@ -37,6 +39,8 @@ final class StepRouter: Sendable {
         let (router, scripts) = try Self.connect(settings, root: root, host: host, ip: ip)
         self.router = router
         self.scripts = scripts
+        firewall = MachineFirewall(interface: scripts.interface, nft: nft)
+        notice = settings.notice
         let local = MachineNetwork.addresses()
         closed = Mutex((ports, local))
         uplink = UserNamespace.current.map { _ in UserUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
@@ -50,12 +54,14 @@ final class StepRouter: Sendable {
         do {
             // `nft` takes its time to start: both at once.
             let hiding = BlockingThread.begin { Result<String, any Error> { try nft.run(scripts.hostRules) } }
+            let opening = BlockingThread.begin { [self] in openFirewall() }
             let routing = Result<Void, any Error> {
                 try router.run {
                     _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
                     try nft.run([RouterScripts.routerRules] + Self.closing(ports, local))
                 }
             }
+            _ = opening.wait()
             _ = try hiding.wait().get()
             try routing.get()
             let changed = try MachineNetwork.forward(v6: scripts.hasIPv6)
@@ -170,15 +176,21 @@ final class StepRouter: Sendable {
         }
     }
 
+    /// Adds the rules that the machine's firewall needs to forward packets of steps; returns whether any was missing.
+    func openFirewall() -> Bool {
+        let changed = uplink == nil ? firewall.allow() : []
+        guard !changed.isEmpty else { return false }
+        notice("steps need forwarding: \(scripts.interface) was allowed in \(changed.joined(separator: ", "))")
+        return true
+    }
+
     /// Why packets of steps go nowhere, with what helps; nil when they pass, or when nobody can say.
     func blockade() -> String? {
         guard uplink == nil else { return nil }
         let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
         guard (try? probe.passes()) == false else { return nil }
-        let name = RouterScripts.interfacePrefix + "+"
-        return "this machine's firewall forwards no packets of steps: let the interfaces \(name) through (with Docker: "
-            + "`iptables -I DOCKER-USER -i \(name) -j ACCEPT` and `iptables -I DOCKER-USER -o \(name) -j ACCEPT`; with "
-            + "ufw: `ufw route allow in on \(scripts.interface)`)"
+        return "this machine's firewall forwards no packets of steps: allow forwarding from and to the interface "
+            + "\(scripts.interface) (`nft list ruleset` and `iptables-legacy -S FORWARD` show the rules)"
     }
 
     // MARK: The end
@@ -189,6 +201,7 @@ final class StepRouter: Sendable {
         if let uplink { return uplink.stop() }
         _ = try? ip.run(["link delete \(scripts.interface)"])
         removeOrphanedTables()
+        firewall.removeOrphanedRules()
     }
 
     /// A table whose interface is gone has lost its node.
