@@ -50,6 +50,7 @@ package struct ExecutionService: Sendable {
             (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
             execution.lineage = try PeerMessage.lineage(request.lineage)
             execution.reads = try PeerMessage.lineage(request.reads)
+            execution.constraints = try PeerMessage.constraints(request.constraints)
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
@@ -154,6 +155,7 @@ package struct ExecutionService: Sendable {
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
             case .givenBack(let node): $0.givenBackFor = node.rawValue
+            case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             }
         }
     }

@@ -12,7 +12,7 @@ extension PeerService {
         case .invalidations: nil
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
             .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts,
-            .times, .live:
+            .times, .live, .echo:
             nil
         }
     }
