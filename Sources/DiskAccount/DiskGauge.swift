@@ -1,7 +1,8 @@
 /// Says whether there is room for more work, without an account of all that lies on the disk.
 ///
 /// An account reads many directories. Between two of them whatever the disk has lost counts as the node's own: too much
-/// rather than too little, and the next account puts it right.
+/// rather than too little, and the next account puts it right. Space that other programs free can hide that loss, so the
+/// node's new layers count in any case.
 package struct DiskGauge: Sendable {
     /// How long a node waits with the next collection when one did not make the room: what is in use may be over by then.
     ///
@@ -17,6 +18,10 @@ package struct DiskGauge: Sendable {
 
     private var total: Int64?
     private var free: Int64 = 0
+    /// The bytes of the node's layers when they were last reported.
+    private var layerBytes: Int64?
+    /// The growth of the layers since the last account began, and the part of it before the current account.
+    private var growth: (sinceAccount: Int64, beforeCurrent: Int64) = (0, 0)
     private var collected: Int64?
     /// What the last collection took.
     private var cost: Int64 = 0
@@ -26,10 +31,20 @@ package struct DiskGauge: Sendable {
 
     package init() {}
 
+    /// Records how many bytes the node's layers have now.
+    package mutating func note(layerBytes bytes: Int64) {
+        growth.sinceAccount += max(0, bytes - (layerBytes ?? bytes))
+        layerBytes = bytes
+    }
+
+    /// Records that an account begins: it includes the layers that were reported so far, and may miss later ones.
+    package mutating func beginAccount() { growth.beforeCurrent = growth.sinceAccount }
+
     /// Takes over an account of the disk: the bytes of all that the node keeps, and what was free then.
     package mutating func note(total: Int64, free: Int64) {
         self.total = total
         self.free = free
+        growth = (growth.sinceAccount - growth.beforeCurrent, 0)
     }
 
     /// Notes a collection from `began` to `now`, and whether it made the room that was asked for.
@@ -47,7 +62,7 @@ package struct DiskGauge: Sendable {
     }
 
     /// Bytes of all that the node keeps when the disk has `free` bytes; nil before the first account.
-    package func total(whenFree free: Int64) -> Int64? { total.map { $0 + max(0, self.free - free) } }
+    package func total(whenFree free: Int64) -> Int64? { total.map { $0 + max(growth.sinceAccount, self.free - free) } }
 
     /// Whether work that needs `room` bytes has to wait for a collection; `free` is what the disk has now.
     ///

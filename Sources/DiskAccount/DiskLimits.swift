@@ -35,6 +35,8 @@ package struct DiskLimits: Sendable, Hashable {
     /// The cache's largest size; also the ceiling.
     package var maximum: DiskSpace?
     package var minimumFree: DiskSpace?
+    /// How much one step may write; nil is the default, and 0 is no limit.
+    package var step: DiskSpace?
     /// Nodes that should have each result that is worth keeping, this one included.
     package var copiesMin = 1
     /// Seconds that a step has to have taken for its result to be worth keeping.
@@ -87,6 +89,26 @@ package struct DiskLimits: Sendable, Hashable {
     private func reservedBytes(of total: Int64) -> Int64 {
         let (reserved, most) = (reserved?.bytes(of: total) ?? 0, maximum?.bytes(of: total) ?? 0)
         return most > 0 ? min(reserved, most) : reserved
+    }
+
+    // MARK: Steps
+
+    /// With the default policies, garbage collection keeps half of the cache beside a step that writes up to a third.
+    private static let stepShare = DiskSpace.percent(30)
+    /// A disk of which other programs leave less than this counts as filled by them.
+    private static let usableShareMin = DiskSpace.percent(20)
+
+    /// The disk limit of a step on a disk of `total` bytes, of which other programs leave `share`; nil if there is none.
+    package func stepLimit(on total: Int64, share: Int64) -> StepDiskLimit? {
+        guard let bytes = step?.bytes(of: total) else {
+            // Some file systems report no size.
+            guard total > 0 else { return nil }
+            return StepDiskLimit(
+                bytes: Self.stepShare.bytes(of: share),
+                isReducedByFullDisk: share < Self.usableShareMin.bytes(of: total)
+            )
+        }
+        return bytes > 0 ? StepDiskLimit(bytes: bytes) : nil
     }
 
     // MARK: Ceiling

@@ -113,6 +113,8 @@ package enum ProcessEnd: Hashable, Sendable {
     case exited(Int32)
     /// It never ran, for this reason.
     case notStarted(String)
+    /// The node killed its container, which exceeded the limit that the text names.
+    case killed(String)
     /// The container was released while it ran.
     case released
 }

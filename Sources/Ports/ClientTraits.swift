@@ -11,6 +11,10 @@ package struct ClientTraits: Sendable, Hashable {
     package var hasMoved = false
     /// Its user learns the result only from the build's record.
     package var isDetached = false
+    /// How long the build has run at earlier coordinators.
+    package var elapsed = Duration.zero
+    /// Attempts of the build's steps whose nodes crashed, as earlier coordinators reported them.
+    package var crashes: [StepAttempt] = []
 
     /// Reads the words of the header; unknown ones are of newer clients.
     package init(words: [String] = []) {
@@ -18,5 +22,10 @@ package struct ClientTraits: Sendable, Hashable {
         hasOtherNodes = words.contains("has-other-nodes")
         hasMoved = words.contains("has-moved")
         isDetached = words.contains("detached")
+        func values(_ prefix: String) -> [Substring] {
+            words.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }
+        }
+        elapsed = .seconds(values("elapsed-seconds=").first.flatMap { UInt32($0) } ?? 0)
+        crashes = values("crash=").compactMap { StepAttempt(text: $0) }
     }
 }

@@ -25,6 +25,8 @@ package struct OperationContext: Sendable {
     package var ignoresCache = false
     /// Takes what a failed operation leaves behind; nil where nobody will look into it.
     package var leaveBehind: LeaveBehind?
+    /// How much the operation may write; nil for no limit.
+    package var diskLimit: StepDiskLimit?
 
     package init(
         session: (any StepSession)? = nil, entitlements: Set<String> = [],

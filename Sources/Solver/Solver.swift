@@ -9,10 +9,10 @@ package import OCI
 /// from content, and only what misses both is run. Vertices that are equal by digest are one vertex, whoever asked.
 /// A decision is a value: `handle` takes an event and returns effects in the order in which they must happen.
 package struct Solver: Sendable {
-    /// A vertex that loses so many executors fails its build: the step itself kills nodes.
+    /// A vertex that loses so many executors fails its build, also if they drained or it only waited there.
     ///
-    /// Three happen by chance: where 25 of 500 nodes died under long queues, one of 50,000 simulated builds met them.
-    package static let executorsLostMax = 4
+    /// The coordinator has a much lower limit for nodes that crash while the step runs.
+    package static let executorsLostMax = 16
     /// Times that a vertex may lose its result to holders that do not give it.
     package static let resultsLostMax = 5
     /// Times that a lost result is sought among the others that may have it; then it is made anew, whoever says so.

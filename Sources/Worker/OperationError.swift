@@ -6,6 +6,8 @@ package enum OperationError: Error, Hashable, Sendable {
     case exit(arguments: [String], code: Int32)
     /// The step failed, and the file system that holds the node's state has no room left.
     case diskFull(arguments: [String], code: Int32, path: String, bytesFree: Int64)
+    /// The operation exceeded a limit of the node; a file operation has no arguments and no exit code.
+    case limitExceeded(LimitViolation, arguments: [String], code: Int32?)
     /// The OCI runtime could not start the step's process; `reason` is the runtime's own text.
     case notStarted(arguments: [String], reason: String)
     /// No OCI runtime was found at the places that were searched.
@@ -40,6 +42,9 @@ extension OperationError: CustomStringConvertible {
             Self.processFailed(
                 arguments,
                 "exit code: \(code): no space left on device: \(path) has \(bytesFree) bytes free; free space or prune")
+        case .limitExceeded(let limit, let arguments, let code?):
+            Self.processFailed(arguments, "exit code: \(code): \(limit)")
+        case .limitExceeded(let limit, _, nil): limit.description
         case .notStarted(let arguments, let reason): Self.processFailed(arguments, reason)
         case .runtimeMissing(let searched):
             "no OCI runtime found (searched \(searched.joined(separator: ", ")))"
@@ -80,6 +85,7 @@ extension OperationError {
     package var exitCode: Int32? {
         switch self {
         case .exit(_, let code), .diskFull(_, let code, _, _): code
+        case .limitExceeded(_, _, let code): code
         default: nil
         }
     }

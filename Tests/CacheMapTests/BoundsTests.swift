@@ -136,10 +136,10 @@ struct BoundsTests {
         let two = HoldingQuery(number: 1, keys: [mapKey(1), mapKey(2)]).encoded()
         #expect(throws: CodecError.truncated) { try HoldingQuery(decoding: two + [0]) }
         let sizes = HaveAnswer(
-            number: 1, sizes: [0, nil, 7], leaseMilliseconds: 1, running: 0, queued: 0)
+            number: 1, sizes: [0, nil, 7], running: 0, queued: 0)
         #expect(try HaveAnswer(decoding: sizes.encoded()) == sizes, "nothing to fetch is held as well")
         var filled = sizes.encoded()
-        filled[13] |= 0x80
+        filled[9] |= 0x80
         #expect(throws: CodecError.invalid(field: "bitmap")) { try HaveAnswer(decoding: filled) }
     }
 
@@ -154,7 +154,7 @@ struct BoundsTests {
         #expect(effects == [.unanswered(beyond, by: peer)])
         #expect(exchange.nextAt == start + .milliseconds(100), "the oldest")
         func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveAnswer {
-            HaveAnswer(number: number, sizes: sizes, leaseMilliseconds: 0, running: 0, queued: 0)
+            HaveAnswer(number: number, sizes: sizes, running: 0, queued: 0)
         }
         let wrong = [
             exchange.answered(answer(8, [1, nil]), by: other), exchange.answered(answer(8, [1]), by: peer),

@@ -8,7 +8,22 @@ struct HaveTests {
     private let other = PeerID(rawValue: 8)
 
     private func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveAnswer {
-        HaveAnswer(number: number, sizes: sizes, leaseMilliseconds: 30_000, running: 0, queued: 0)
+        HaveAnswer(number: number, sizes: sizes, running: 0, queued: 0)
+    }
+
+    @Test func `a release ends only the leases of its owners`() {
+        var leases = LeaseTable()
+        let layers = (0..<3).map { Digest.of([$0]) }
+        let granted = [
+            leases.grant(layers, to: "ended", at: .zero), leases.grant([layers[1]], to: "running", at: .zero),
+            leases.grant([layers[2]], at: .zero),
+        ]
+        leases.release(["ended", ""], at: .zero)
+        let condemned = leases.condemn(layers, at: .zero)
+        #expect(granted == [true, true, true] && condemned == [layers[0]])
+        let retained = leases.retain(condemned, for: "running", at: .zero)
+        leases.finish(condemned)
+        #expect(retained && leases.isPinned(layers[0], at: .zero))
     }
 
     @Test func `an answer counts once, from the peer that was asked, about as many keys`() {

@@ -19,7 +19,7 @@ struct MessageTests {
             .summaries([MapSummary(owner: peer, position: position)]),
             .have(HoldingQuery(number: 1, keys: [mapKey(1), mapKey(2)])),
             .haveAnswer(
-                HaveAnswer(number: 1, sizes: [nil, 5], leaseMilliseconds: 30_000, running: 1, queued: 2)),
+                HaveAnswer(number: 1, sizes: [nil, 5], running: 1, queued: 2)),
         ]
         return messages + others.map { $0.encoded() }
     }
@@ -74,7 +74,7 @@ struct MessageTests {
         #expect(bytes.count <= 1_126)
         #expect(try HoldingQuery(decoding: bytes) == request)
         let answer = HaveAnswer(
-            number: 9, sizes: [nil, 4, nil, 0, .max, nil, nil, 1, 2], leaseMilliseconds: 30_000, running: 1, queued: 2)
+            number: 9, sizes: [nil, 4, nil, 0, .max, nil, nil, 1, 2], running: 1, queued: 2)
         let answered = answer.encoded()
         #expect(try HaveAnswer(decoding: answered) == answer)
         for count in 0..<bytes.count {

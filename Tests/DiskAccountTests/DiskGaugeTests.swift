@@ -11,6 +11,18 @@ struct DiskGaugeTests {
         return gauge
     }
 
+    @Test func `new layers count when other programs free more space than they take`() {
+        var gauge = DiskGauge()
+        gauge.note(layerBytes: 10)
+        gauge.note(layerBytes: 30)
+        gauge.beginAccount()
+        gauge.note(layerBytes: 35)
+        gauge.note(layerBytes: 5)
+        gauge.note(total: 100, free: 1_000)
+        gauge.note(layerBytes: 45)
+        #expect([5_000, 990, 900].map(gauge.total) == [145, 145, 200])
+    }
+
     @Test func `what the disk has lost since the account counts as the node's own`() {
         let gauge = Self.gauge(total: 600, free: 1_000)
         #expect(!gauge.needsCollection(for: 0, free: 700, below: Self.ceiling, now: 0))

@@ -66,7 +66,8 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let disk = try workspace.addMemoryFileSystem("disk", bytes: 48 << 20)
-                let node = try TestNode("a", in: workspace, keyFile: nil, root: disk + "/root")
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, root: disk + "/root", more: ["--step-disk-limit", "0"])
                 try await node.start()
                 let full = try workspace.context("FROM base\nRUN head -c 100000000 /dev/zero > /big\n")
                 let result = try await node.build(full, base: base)

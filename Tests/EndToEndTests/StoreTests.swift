@@ -49,6 +49,36 @@ extension EndToEnd {
             }
         }
 
+        @Test(arguments: ["true", "false"])
+        func `a prune right after a build frees its layers on every node`(lastCommand: String) async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
+                let a = try cluster["a"]
+                try await a.drain([a])
+                let context = try workspace.context(
+                    """
+                    FROM base AS left
+                    RUN sleep 1; echo left > /left
+                    FROM base AS right
+                    RUN sleep 1; echo right > /right
+                    FROM left
+                    COPY --from=right /right /right
+                    RUN \(lastCommand)
+                    """)
+                // The later builds lease the results by looking them up.
+                for node in cluster.nodes {
+                    let output = ["-o", "type=local,dest=\(workspace.path)/tree-\(node.name)"]
+                    let result = try await node.build(context, base: cluster.base, output)
+                    #expect((result.status == 0) == (lastCommand == "true"), "\(result.errors)")
+                }
+                #expect(try await a.command(["prune", "--all"]).status == 0)
+                for node in cluster.nodes {
+                    let layers = try FileManager.default.contentsOfDirectory(atPath: node.root + "/snapshots/layers")
+                    #expect(layers.isEmpty, "\(node.name)")
+                }
+            }
+        }
+
         @Test func `a holder that collects while it serves keeps what it serves`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["a", "b"], rate: "8MB", in: workspace)

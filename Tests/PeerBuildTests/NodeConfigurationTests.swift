@@ -17,6 +17,17 @@ internal import Worker
         }
     }
 
+    @Test func `step limits are read, and all bad values are reported`() throws {
+        func read(_ text: String) throws -> NodeConfiguration {
+            try ConfigurationFile.settings(in: "[steps]\n" + text, path: "f").configuration(hostName: "h")
+        }
+        let good = try read("memory-total = \"2GiB\"\ndisk-limit = \"40%\"\npids-limit = 0\ntimeout = \"12h\"")
+        #expect(good.stepLimits.totalMemoryBytes == 2 << 30 && good.disk.step == .percent(40))
+        #expect(good.stepLimits.pids == 0 && good.stepLimits.timeout == .seconds(43_200))
+        let bad = "memory-total = 5\ndisk-limit = \"much\"\npids-limit = 1\ntimeout = \"soon\""
+        #expect(Self.faults { _ = try read(bad) }.count == 4)
+    }
+
     @Test func `copies and the time of a drain are read, and refused beyond their ranges`() throws {
         func read(_ text: String) throws -> NodeConfiguration {
             try ConfigurationFile.settings(in: "[cluster]\n" + text, path: "f").configuration(hostName: "h")

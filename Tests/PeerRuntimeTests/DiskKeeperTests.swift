@@ -7,6 +7,7 @@ import Ports
 import Snapshots
 import Synchronization
 import Testing
+import Worker
 
 @testable import Executing
 
@@ -56,6 +57,20 @@ struct DiskKeeperTests {
                     }))
             return keeper
         }
+    }
+
+    @Test func `a step gets no more room than its limit, and none after it exceeded the limit`() async {
+        let disk = Disk(inUse: [false, false, false])
+        let keeper = await disk.keeper()
+        // The first account, which evicts the oldest result.
+        await keeper.makeRoom(for: 1)
+        #expect(await keeper.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
+        let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
+        #expect(await !keeper.isForWantOfRoom(exceeded))
+        _ = try? await keeper.makingRoom({ _, _, _, _, _ in }) { () throws -> Void in
+            throw OperationError.diskFull(arguments: [], code: 1, path: "/root", bytesFree: 0)
+        }
+        #expect(disk.names == ["1", "2"])
     }
 
     @Test func `work has room when it begins, and only what was unused longest has gone`() async {

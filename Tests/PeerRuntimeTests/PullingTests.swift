@@ -53,11 +53,11 @@ struct PullingTests {
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
                 try await TestCluster.wait("leases are renewed") { dialer.count(of: .lease) >= 3 }
-                for layer in chain.layers { #expect(holder.parts.snapshots.isNeeded(layer.id)) }
+                for layer in chain.layers { #expect(holder.executing.records.isLeased(layer.id)) }
             }
             let held = HeldLayers(puller.parts.snapshots)
             defer { held.release() }
-            for layer in chain.layers { #expect(!holder.parts.snapshots.isNeeded(layer.id)) }
+            for layer in chain.layers { #expect(!holder.executing.records.isLeased(layer.id)) }
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
             let tree = try await fetcher(of: puller, dialer, period: .milliseconds(20))
                 .hold(TreeReading(tree: input, selections: nil), in: held)
@@ -91,7 +91,9 @@ struct PullingTests {
                         FileManager.default.fileExists(atPath: store.contentPath(of: $0) + "/quick")
                     }
                 }
-                try await TestCluster.wait("the quick branch is kept") { try made().map(store.isNeeded) ?? false }
+                try await TestCluster.wait("the quick branch is kept") {
+                    try made().map(executor.executing.records.isLeased) ?? false
+                }
                 let key = "services.lease.streamsAccepted"
                 let before = await executor.links().counters[key] ?? 0
                 try await TestCluster.wait("it is kept again and again") {

@@ -137,8 +137,10 @@ struct SharedStepTests {
                 }
                 try await group.waitForAll()
             }
-            let line = "waiting for one of the 1 slots of n0"
-            #expect(screen.statuses.filter { $0.hasPrefix("waiting") } == [line, line + " done"])
+            let lines = screen.statuses.filter { $0.hasPrefix("waiting") }
+            let line = try #require(lines.first)
+            #expect(line.hasPrefix("waiting for one of the 1 slots of n0; slots are held by build "))
+            #expect(lines == [line, line + " done"])
         }
     }
 }

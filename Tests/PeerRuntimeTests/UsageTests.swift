@@ -69,9 +69,14 @@ struct UsageTests {
     }
 
     @Test func `a node keeps to its limit by itself, and removes the oldest results first`() async throws {
+        let ballast = FileManager.default.temporaryDirectory.appending(path: "peerbuild-ballast-\(UUID().uuidString)")
+        try Data(count: 64 << 20).write(to: ballast)
+        defer { try? FileManager.default.removeItem(at: ballast) }
         try await TestCluster.with(1, change: { $0.disk.maximum = .bytes(24 << 20) }) { cluster in
             let node = cluster.nodes[0]
             for number in 0..<8 {
+                // Another program frees more of the disk than the builds take.
+                if number == 1 { try FileManager.default.removeItem(at: ballast) }
                 // Times of use are in seconds: the first and the last result have times of their own.
                 let second = UnixTime.now() / 1_000_000_000
                 if [1, 7].contains(number) {

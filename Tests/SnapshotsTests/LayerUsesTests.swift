@@ -17,15 +17,6 @@ internal import Testing
         #expect(!uses.isPinned(one))
     }
 
-    @Test func `a promise keeps a layer until its latest end`() {
-        var uses = LayerUses()
-        let now = ContinuousClock.now
-        uses.lease(one, until: now + .seconds(2))
-        uses.lease(one, until: now + .seconds(1))
-        #expect(uses.isNeeded(one, at: now + .seconds(1)) && !uses.isNeeded(two, at: now))
-        #expect(!uses.isPinned(one) && !uses.isNeeded(one, at: now + .seconds(2)))
-    }
-
     @Test func `a pin that is taken back twice is a bug`() async {
         await #expect(processExitsWith: .failure) {
             var uses = LayerUses()

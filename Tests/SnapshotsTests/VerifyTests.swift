@@ -39,21 +39,17 @@ internal import Transfer
         #expect(tally.values.content <= Int64(FastCDC.chunkBytesMax) + 2 && tally.values.resumed > 2_500_000)
     }
 
-    @Test func `a layer in use is not set aside, and a leased one not removed`() throws {
+    @Test func `a layer in use is neither set aside nor removed`() throws {
         let store = try TestStore()
         let chain = try store.layer("echo 1 > a")
         let layer = chain.layers[0].id
         shell("echo 2 > \(store.snapshots.contentPath(of: layer))/a")
         let view = try store.snapshots.view(of: chain)
         #expect(throws: SnapshotError.self) { try store.inspector.setAside(store.inspector.verify(layer)) }
-        view.release()
-        store.snapshots.lease([layer], for: .seconds(60))
         #expect(throws: SnapshotError.self) { try store.snapshots.remove(layer) }
-        store.snapshots.lease([Digest.of([1])], for: .seconds(60))
-        let other = try store.layer("echo 3 > b").layers[0].id
-        store.snapshots.lease([other], for: .zero)
-        try store.snapshots.remove(other)
-        #expect(!store.snapshots.contains(other))
+        view.release()
+        try store.snapshots.remove(layer)
+        #expect(!store.snapshots.contains(layer))
     }
 
     @Test func `layers of another format are dropped at the start, once`() throws {

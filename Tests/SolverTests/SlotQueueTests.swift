@@ -47,6 +47,31 @@ struct SlotQueueTests {
         }
     }
 
+    @Test func `one high-priority build at a time starts on a full node, which names the builds in its slots`() {
+        var bench = Bench(slots: 1)
+        bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)
+        bench.ask(SlotRequest(build: "hung"))
+        bench.ask(SlotRequest(build: "normal"))
+        #expect(bench.queue.wouldLend(to: SlotRequest(build: "first", priority: .high), at: .zero))
+        for build in ["first", "second", "third"] { bench.ask(SlotRequest(build: build, priority: .high)) }
+        #expect(bench.started == [1, -3] && bench.queue.holders == ["hung", "first"])
+        bench.end(3)
+        // A long step moves to a regular slot that becomes free, which frees the priority slot.
+        bench.pass(seconds: 10)
+        bench.end(1)
+        bench.end(5, 4)
+        #expect(bench.started == [1, -3, -4, -5, 2])
+    }
+
+    @Test func `the priority slot passes a step that runs alone, and is not for a build that has a slot`() {
+        var bench = Bench(slots: 1)
+        bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)
+        bench.ask(SlotRequest(build: "wide", priority: .high, isAlone: true))
+        bench.ask(SlotRequest(build: "wide", priority: .high))
+        bench.ask(SlotRequest(build: "other", priority: .high))
+        #expect(bench.started == [1, -3])
+    }
+
     @Test func `a small build gets a spare slot at once beside a wide one, which loses nothing by it`() {
         var bench = Bench(slots: 2, spare: 1)
         bench.ask(SlotRequest(build: "big", isFromPeer: true), times: 4)

@@ -265,7 +265,7 @@ import Testing
             world.send(.lost(held.vertex, on: world.node(of: held)))
             world.settle()
         }
-        #expect(world.failed["b1"]?.message.contains("lost 4 executors") == true)
+        #expect(world.failed["b1"]?.message.contains("lost \(Solver.executorsLostMax) executors") == true)
     }
 
     @Test(arguments: UInt64(0)..<64)

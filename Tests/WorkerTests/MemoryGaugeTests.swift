@@ -57,7 +57,8 @@ struct MemoryGaugeTests {
         Self.groups.enableControllers(write)
         Self.groups.weigh(3, shares: 0, isUnified: true, write)
         let expected = [
-            "+memory /cgroup.subtree_control", "+cpu /cgroup.subtree_control", "+memory /node/cgroup.subtree_control",
+            "+memory /cgroup.subtree_control", "+cpu /cgroup.subtree_control", "+pids /cgroup.subtree_control",
+            "+memory /node/cgroup.subtree_control",
             "300 /node/step-1/cpu.weight",
         ]
         #expect(written == expected)

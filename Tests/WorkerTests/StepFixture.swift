@@ -21,7 +21,7 @@ final class StepFixture: Sendable {
         "readlink", "rm", "sh", "sleep", "stat", "su", "touch", "true", "ulimit", "umount", "yes", "head",
     ]
 
-    init(forbidsNewPrivileges: Bool = false) throws {
+    init(forbidsNewPrivileges: Bool = false, limits: StepLimits = StepLimits()) throws {
         root = NSTemporaryDirectory() + "peerbuild-step-\(UUID().uuidString)"
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         snapshots = try SnapshotStore(root: root + "/snapshots")
@@ -41,11 +41,11 @@ final class StepFixture: Sendable {
             to: URL(filePath: "\(work.path)/etc/group"))
         guard let layer = try snapshots.commit(work) else { throw OperationError.invalid("an empty base") }
         base = LayerChain([layer])
-        executor = try StepExecutor(
-            configuration: StepExecutorConfiguration(
-                root: root, forbidsNewPrivileges: forbidsNewPrivileges,
-                devices: DeviceSettings(directories: [root + "/cdi"])),
-            snapshots: snapshots)
+        var configuration = StepExecutorConfiguration(
+            root: root, forbidsNewPrivileges: forbidsNewPrivileges,
+            devices: DeviceSettings(directories: [root + "/cdi"]))
+        configuration.limits = limits
+        executor = try StepExecutor(configuration: configuration, snapshots: snapshots)
     }
 
     func close() {
@@ -55,9 +55,10 @@ final class StepFixture: Sendable {
 
     /// A fixture that is taken down afterwards.
     static func with<Value>(
-        forbidsNewPrivileges: Bool = false, _ body: (StepFixture) async throws -> Value
+        forbidsNewPrivileges: Bool = false, limits: StepLimits = StepLimits(),
+        _ body: (StepFixture) async throws -> Value
     ) async throws -> Value {
-        let fixture = try StepFixture(forbidsNewPrivileges: forbidsNewPrivileges)
+        let fixture = try StepFixture(forbidsNewPrivileges: forbidsNewPrivileges, limits: limits)
         do {
             let value = try await body(fixture)
             fixture.close()

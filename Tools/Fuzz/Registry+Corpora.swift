@@ -68,7 +68,7 @@ extension Registry {
 
     static var haveAnswers: [[UInt8]] {
         [[nil, 5, nil, 1 << 40], [UInt64?](repeating: 9, count: 35), []].map { sizes in
-            HaveAnswer(number: 3, sizes: sizes, leaseMilliseconds: 30_000, running: 1, queued: 2).encoded()
+            HaveAnswer(number: 3, sizes: sizes, running: 1, queued: 2).encoded()
         }
     }
 

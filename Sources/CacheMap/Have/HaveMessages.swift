@@ -55,17 +55,14 @@ package struct HaveAnswer: Hashable, Sendable {
     package var number: UInt32
     /// Bytes of the result's layers for a key that is held, nil for one that is not.
     package var sizes: [UInt64?]
-    /// How long the held results are pinned against collection, in milliseconds.
-    package var leaseMilliseconds: UInt32
     /// The holder's exact load now.
     package var running: UInt16
     package var queued: UInt16
 
-    package init(number: UInt32, sizes: [UInt64?], leaseMilliseconds: UInt32, running: UInt16, queued: UInt16) {
+    package init(number: UInt32, sizes: [UInt64?], running: UInt16, queued: UInt16) {
         precondition(sizes.count <= HoldingQuery.keysMax, "more keys than one message takes")
         self.number = number
         self.sizes = sizes
-        self.leaseMilliseconds = leaseMilliseconds
         self.running = running
         self.queued = queued
     }
@@ -73,7 +70,6 @@ package struct HaveAnswer: Hashable, Sendable {
     package func encoded() -> [UInt8] {
         var writer = ByteWriter(capacity: 32 + sizes.count * 8)
         writer.append(number)
-        writer.append(leaseMilliseconds)
         writer.append(running)
         writer.append(queued)
         writer.appendVarint(sizes.count)
@@ -87,7 +83,6 @@ package struct HaveAnswer: Hashable, Sendable {
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         var reader = ByteReader(bytes)
         number = try reader.read()
-        leaseMilliseconds = try reader.read()
         running = try reader.read()
         queued = try reader.read()
         let count = try reader.readVarint("keys", limit: HoldingQuery.keysMax)

@@ -2,30 +2,49 @@ package import ClusterModel
 package import OCI
 
 /// What was promised to others for a while: layers that must not be collected, and keys that are being collected.
+///
+/// Each lease has an owner, such as a build, which can release it early. Leases of the empty owner only expire.
 package struct LeaseTable: Sendable {
     /// A confirmed key is kept this long, so that the asker can fetch it.
     package static let lifetime: Duration = .seconds(30)
     /// Layers under lease; beyond it no lease is given.
     package static let layersMax = 262_144
 
-    private var layers: [Digest: MonotonicInstant] = [:]
+    private var layers: [Digest: [String: MonotonicInstant]] = [:]
     private var condemned: Set<Digest> = []
 
     package init() {}
 
     /// Pins `layers` for the lifetime of a lease; false when one of them is being collected, or too many are pinned.
-    package mutating func grant(_ wanted: [Digest], at now: MonotonicInstant) -> Bool {
-        guard !wanted.contains(where: condemned.contains) else { return false }
-        if layers.count + wanted.count > Self.layersMax { layers = layers.filter { $0.value > now } }
+    package mutating func grant(_ wanted: [Digest], to owner: String = "", at now: MonotonicInstant) -> Bool {
+        !wanted.contains(where: condemned.contains) && retain(wanted, for: owner, at: now)
+    }
+
+    /// Like `grant`, but also for layers that are being collected: the collection checks `isPinned` before it deletes.
+    package mutating func retain(_ wanted: [Digest], for owner: String, at now: MonotonicInstant) -> Bool {
+        if layers.count + wanted.count > Self.layersMax { release([], at: now) }
         guard layers.count + wanted.count <= Self.layersMax else { return false }
-        for layer in wanted { layers[layer] = now + Self.lifetime }
+        for layer in wanted {
+            var leases = layers[layer]?.filter { $0.value > now } ?? [:]
+            leases[owner] = now + Self.lifetime
+            layers[layer] = leases
+        }
         return true
+    }
+
+    /// Ends all leases of these owners, and forgets expired ones.
+    package mutating func release(_ owners: [String], at now: MonotonicInstant) {
+        layers = layers.compactMapValues { leases in
+            let rest = leases.filter { $0.value > now && ($0.key.isEmpty || !owners.contains($0.key)) }
+            return rest.isEmpty ? nil : rest
+        }
     }
 
     /// Begins the collection of those that nobody has a lease on; no lease is given on them until `finish`.
     package mutating func condemn(_ wanted: [Digest], at now: MonotonicInstant) -> [Digest] {
-        let free = wanted.filter { layer in !condemned.contains(layer) && (layers[layer].map { $0 <= now } ?? true) }
+        let free = wanted.filter { !condemned.contains($0) && !isPinned($0, at: now) }
         condemned.formUnion(free)
+        for layer in free { layers[layer] = nil }
         return free
     }
 
@@ -35,10 +54,11 @@ package struct LeaseTable: Sendable {
             collected.allSatisfy(condemned.contains),
             "\(collected.count) layers were collected, not all of them among the \(condemned.count) condemned")
         condemned.subtract(collected)
-        for layer in collected { layers[layer] = nil }
     }
 
-    package func isPinned(_ layer: Digest, at now: MonotonicInstant) -> Bool { layers[layer].map { $0 > now } ?? false }
+    package func isPinned(_ layer: Digest, at now: MonotonicInstant) -> Bool {
+        layers[layer]?.values.contains { $0 > now } ?? false
+    }
 
     package func isCondemned(_ layer: Digest) -> Bool { condemned.contains(layer) }
 }

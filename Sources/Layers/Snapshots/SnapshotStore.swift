@@ -144,7 +144,7 @@ package final class SnapshotStore: Sendable {
     package func remove(_ layer: Digest) throws {
         let trash = root + "/trash/\(nextNumber())"
         try state.withLock { state in
-            guard !state.uses.isNeeded(layer, at: .now) else { throw SnapshotError.layerInUse(layer) }
+            guard !state.uses.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
             // Under the lock, so that no snapshot starts to use it now.
             let path = directory(of: layer).path
             guard rename(path, trash) == 0 || errno == ENOENT else { throw SnapshotError.last("rename", path) }
@@ -174,20 +174,8 @@ package final class SnapshotStore: Sendable {
     /// Takes back a `pin`.
     package func unpin(_ layers: [Digest]) { state.withLock { $0.uses.unpin(layers) } }
 
-    /// Keeps layers that are here from being removed for `duration`, and from now on longer when that ends later.
-    ///
-    /// For those who have been told that a layer is here and will come for it.
-    package func lease(_ layers: [Digest], for duration: Duration) {
-        let end = ContinuousClock.now + duration
-        state.withLock { state in
-            for layer in layers where contains(layer) { state.uses.lease(layer, until: end) }
-        }
-    }
-
-    /// Whether a snapshot or transfer needs the layer, or somebody has been told that it is here.
-    package func isNeeded(_ layer: Digest) -> Bool {
-        state.withLock { $0.uses.isNeeded(layer, at: .now) }
-    }
+    /// Whether a snapshot or transfer needs the layer.
+    package func isNeeded(_ layer: Digest) -> Bool { state.withLock { $0.uses.isPinned(layer) } }
 
     /// Takes a layer that nobody uses out of the store, to `target`, which is not there.
     func takeOut(_ layer: Digest, to target: String) throws {

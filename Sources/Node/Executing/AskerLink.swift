@@ -7,7 +7,7 @@ internal import Synchronization
 package final class AskerLink: Sendable {
     private let lost = Atomic(false)
 
-    var isLost: Bool { lost.load(ordering: .acquiring) }
+    package var isLost: Bool { lost.load(ordering: .acquiring) }
 
     /// Begins with an asker that is there.
     package init() {}

@@ -37,6 +37,8 @@ extension Blame {
         case .exit, .notFound, .secretNotFound, .sshAgentNotFound, .userNotFound, .groupNotFound, .entitlementMissing,
             .invalid, .unsupported:
             .work
+        case .limitExceeded(.disk(let limit), _, _): limit.isReducedByFullDisk ? .node(.disk) : .work
+        case .limitExceeded: .work
         case .diskFull: .node(.disk)
         case .runtimeMissing: .node(.runtime)
         case .deviceMissing: .node(.device)

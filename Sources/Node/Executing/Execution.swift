@@ -79,6 +79,11 @@ package struct Execution: Sendable {
             self.log = log
             self.progress = progress
         }
+
+        /// Tells the coordinators that the step's process starts on `node` (`StepAttempt`).
+        func beginAttempt(on node: PeerID, named name: String) {
+            progress(name, StepAttempt.statusName, Int64(bitPattern: node.rawValue), 0, false)
+        }
     }
 
     /// How an execution ended.

@@ -5,7 +5,6 @@ internal import LLB
 internal import OCI
 package import Peers
 package import Ports
-internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
 internal import Telemetry
@@ -95,8 +94,7 @@ package struct ExecutionService: Sendable {
                 defer { events.finish() }
                 let outcome = try await run(events.observer)
                 // Until the home node, which hears of it only now, renews this.
-                executor.fetcher.snapshots.lease(
-                    outcome.trees.flatMap(\.layers).map(\.id), for: RecordIndex.leaseTime)
+                executor.records.retain(outcome.trees.flatMap(\.layers).map(\.id), for: BuildScope.current?.build ?? "")
                 return Self.event(outcome)
             }
             group.addTask {

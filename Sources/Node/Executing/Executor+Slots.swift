@@ -9,9 +9,14 @@ internal import Worker
 
 /// An operation's turn on this node.
 extension Executor {
+    /// Builds that a waiting step names, and the bytes of each name.
+    private static let holdersNamedMax = 4
+    private static let referenceBytesMax = 64
+
     /// Steps take a slot, and so do file operations, of their own kind; pulling images is bounded by the network.
     ///
-    /// A step that the kernel kills for want of memory waits for an empty node, and `body` runs once more.
+    /// A step that the kernel kills for want of memory waits for an empty node, and `body` runs once more, unless the
+    /// step had most of the memory already.
     func inSlot<T: Sendable>(
         _ execution: Execution, _ observer: Execution.Observer, _ body: @Sendable (StepShare) async throws -> T
     ) async throws -> T {
@@ -54,21 +59,29 @@ extension Executor {
             let use = report.use.withLock(\.self)
             // Before the slot is free: the next step may have the same name.
             if let use { await slots.measured(request.name, peakBytes: use.peakBytes) }
-            guard case .failure(OperationError.exit) = result, let use, let kill = use.kill else {
-                return try result.get()
-            }
-            let line = lastWords(kill, use, request)
+            guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
+                let kill = use.kill
+            else { return try result.get() }
+            let runsAgain = !request.isAlone && Self.mayFitAlone(use, error)
+            let line = lastWords(kill, use, request, runsAgain: runsAgain)
             observer.log(2, Array("peerbuild: \(line)\n".utf8))
             logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
-            return kill == .shortage && !request.isAlone ? nil : try result.get()
+            return runsAgain ? nil : try result.get()
         }
+    }
+
+    /// Whether a step ran out of memory while other steps held a substantial part of it.
+    private static func mayFitAlone(_ use: MemoryUse, _ error: OperationError) -> Bool {
+        guard case .limitExceeded(.memory(let totalBytes), _, _) = error else { return false }
+        return totalBytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
     }
 
     private final class MemoryReport: Sendable {
         let use = Mutex<MemoryUse?>(nil)
     }
 
-    private func lastWords(_ kill: MemoryUse.Kill, _ use: MemoryUse, _ request: SlotRequest) -> String {
+    private func lastWords(_ kill: MemoryUse.Kill, _ use: MemoryUse, _ request: SlotRequest, runsAgain: Bool) -> String
+    {
         let start = "the kernel killed a process of this step"
         guard kill == .shortage else {
             let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""
@@ -76,13 +89,12 @@ extension Executor {
         }
         let cause =
             "\(start) at \(Self.size(use.peakBytes)), as node \(dialer.name(of: dialer.selfID)) ran out of memory"
-        return request.isAlone
-            ? "\(cause), though no other step ran; give the node more memory, or make the step need less"
-            : "\(cause); the step runs once more, alone"
+        if runsAgain { return "\(cause); the step runs once more, alone" }
+        return request.isAlone ? "\(cause), though no other step ran" : cause
     }
 
     private func notice(_ places: String, _ observer: Execution.Observer) -> Slots.Notice {
-        { wait, isOver in
+        { wait, holders, isOver in
             let node = dialer.name(of: dialer.selfID)
             let line =
                 switch wait {
@@ -91,8 +103,16 @@ extension Executor {
                 case .emptyNode: "waiting for the other steps on \(node) to end, to run alone"
                 case .otherStep: "waiting for another step, which needs the memory of \(node)"
                 }
-            observer.progress(line, "", 0, 0, isOver)
+            observer.progress(line + Self.naming(holders), "", 0, 0, isOver)
         }
+    }
+
+    private static func naming(_ holders: [BuildID]) -> String {
+        guard !holders.isEmpty else { return "" }
+        // Clients choose their references.
+        let names = holders.prefix(holdersNamedMax).map { BuildScope.line($0, bytesMax: referenceBytesMax) }
+        let rest = holders.count > names.count ? " and \(holders.count - names.count) more" : ""
+        return "; slots are held by \(holders.count == 1 ? "build" : "builds") " + names.joined(separator: ", ") + rest
     }
 
     private static func size(_ bytes: Int64) -> String { "\(bytes >> 20) MiB" }

@@ -273,10 +273,12 @@ package struct Executor: Sendable {
         context.buildID = execution.build
         context.ignoresCache = execution.ignoresCache
         context.leaveBehind = execution.leftovers?.taker
+        context.diskLimit = await disk?.stepLimit
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation
         switch operation.op {
         case .exec(let exec):
+            observer.beginAttempt(on: dialer.selfID, named: dialer.name(of: dialer.selfID))
             return try await steps.execute(
                 exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
                 inputs: inputs, context: context, share: share)

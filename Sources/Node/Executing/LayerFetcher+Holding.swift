@@ -6,6 +6,7 @@ package import Peers
 internal import Ports
 internal import Snapshots
 package import Solver
+internal import Telemetry
 package import Transfer
 
 /// Layers that are brought here and kept for as long as somebody builds on them.
@@ -100,7 +101,9 @@ extension LayerFetcher {
     }
 
     private func renewLeases(on tree: Assignment.Input) async {
-        await leases.renew(tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders)
+        await leases.renew(
+            tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
+            owner: BuildScope.current?.build ?? "")
     }
 }
 

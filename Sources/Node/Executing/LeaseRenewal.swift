@@ -13,15 +13,20 @@ package struct LeaseRenewal: Sendable {
     package let period: Duration
     let logger: Logger
 
-    /// Renews once; a holder that does not answer is passed over.
-    package func renew(_ layers: [Digest], at holders: [PeerID]) async {
+    /// Renews the leases of `owner` once, and ends the earlier leases of the `released` owners.
+    ///
+    /// A holder that does not answer is passed over.
+    package func renew(
+        _ layers: [Digest], at holders: [PeerID], owner: String, releasing released: [String] = []
+    ) async {
         for holder in holders where holder != dialer.selfID && dialer.isLive(holder) {
-            var rest = layers[...]
-            while !rest.isEmpty {
+            var (rest, released) = (layers[...], released)
+            while !rest.isEmpty || !released.isEmpty {
                 let some = Array(rest.prefix(PeerMessage.layersMax))
                 rest = rest.dropFirst(some.count)
                 do {
-                    _ = try await PeerCalls(dialer: dialer).lease(some, at: holder)
+                    _ = try await PeerCalls(dialer: dialer).lease(some, at: holder, owner: owner, releasing: released)
+                    released = []
                 } catch {
                     logger.debug(
                         "a lease was not renewed",

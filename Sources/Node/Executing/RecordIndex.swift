@@ -67,13 +67,20 @@ package final class RecordIndex: Sendable {
         outputs.compactMap(\.self).flatMap(\.layers)
     }
 
-    /// This node's own record for a peer, and the bytes of its layers; they stay here for the lifetime of a lease.
-    package func lease(_ key: CacheKey) -> (record: FoundRecord, bytes: UInt64)? {
+    /// The bytes of the layers of this node's own record, for a peer that may come for it.
+    package func bytes(of key: CacheKey) -> UInt64? {
         guard let record = local(key) else { return nil }
-        let layers = Self.layers(of: record.result.outputs)
-        guard leases.withLock({ $0.grant(layers.map(\.id), at: Self.now) }) else { return nil }
         noteUse(of: key)
-        return (record, UInt64(clamping: layers.totalBytes))
+        return UInt64(clamping: Self.layers(of: record.result.outputs).totalBytes)
+    }
+
+    /// This node's own record for a peer; its layers stay here until the lease expires or `owner` releases it.
+    package func lease(_ key: CacheKey, to owner: String) -> FoundRecord? {
+        guard let record = local(key) else { return nil }
+        let layers = Self.layers(of: record.result.outputs).map(\.id)
+        guard leases.withLock({ $0.grant(layers, to: owner, at: Self.now) }) else { return nil }
+        noteUse(of: key)
+        return record
     }
 
     /// Notes that a record of this node was used, under all its keys: what was used lately is collected last, and
@@ -104,13 +111,21 @@ package final class RecordIndex: Sendable {
         leases.withLock { $0.isPinned(layer, at: Self.now) || $0.isCondemned(layer) }
     }
 
-    /// Keeps layers here for the lifetime of a lease; returns those that are here and stay.
-    package func lease(layers: [Digest]) -> [Digest] {
-        let leased = layers.filter { layer in
-            snapshots.contains(layer) && leases.withLock { $0.grant([layer], at: Self.now) }
+    /// Whether the layer is under a lease.
+    package func isLeased(_ layer: Digest) -> Bool { leases.withLock { $0.isPinned(layer, at: Self.now) } }
+
+    /// Ends the leases of the `released` owners and leases layers to `owner`; returns those that are here and stay.
+    package func lease(layers: [Digest], to owner: String = "", releasing released: [String] = []) -> [Digest] {
+        let present = layers.filter(snapshots.contains)
+        return leases.withLock { leases in
+            if !released.isEmpty { leases.release(released, at: Self.now) }
+            return present.filter { leases.grant([$0], to: owner, at: Self.now) }
         }
-        snapshots.lease(leased, for: Self.leaseTime)
-        return leased
+    }
+
+    /// Leases the layers of a new result, even those that a garbage collection has already selected.
+    func retain(_ layers: [Digest], for owner: String) {
+        _ = leases.withLock { $0.retain(layers, for: owner, at: Self.now) }
     }
 
     /// Begins the collection of those layers on which no peer has a lease: their records are not found any more.

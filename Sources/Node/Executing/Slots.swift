@@ -15,11 +15,14 @@ package actor Slots {
         var waiting: Int
     }
 
-    /// Shows a line of progress, or ends it.
-    package typealias Notice = @Sendable (_ wait: SlotWait, _ isOver: Bool) -> Void
+    /// Shows a line of progress, or ends it; `holders` are the builds in the slots, the longest-running first.
+    package typealias Notice = @Sendable (_ wait: SlotWait, _ holders: [BuildID], _ isOver: Bool) -> Void
 
     /// Least time between two looks at the memory.
     private static let memoryPeriod = Duration.seconds(1)
+
+    /// Least time between two lines of one wait that differ only in the builds that they name.
+    private static let holdersPeriod = Duration.seconds(30)
 
     /// Without the spare ones.
     package nonisolated let count: Int
@@ -27,6 +30,8 @@ package actor Slots {
     /// For each request that waits: whether its slot is a spare one.
     private var grants: [SlotQueue.Ticket: Promise<Bool>] = [:]
     private var tickets = 0
+    /// `queue.holders` until the next event: thousands of waiting requests ask for it.
+    private var knownHolders: [BuildID]?
     private let origin = ContinuousClock.now
     private let memory: (@Sendable () -> StepMemory?)?
     private var memoryReadAt: MonotonicInstant?
@@ -39,7 +44,7 @@ package actor Slots {
     ) {
         self.count = count
         self.memory = memory
-        queue = SlotQueue(slots: count, spareSlots: spare, waitingMax: waitingMax)
+        queue = SlotQueue(slots: count, spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
     }
 
     /// Steps that run and that wait, without waiting for the actor.
@@ -49,7 +54,7 @@ package actor Slots {
     ///
     /// - Throws: `CancellationError` when the task is cancelled while it waits, and `Full`.
     package nonisolated func withSlot<T: Sendable>(
-        _ request: SlotRequest, notice: @escaping Notice = { _, _ in },
+        _ request: SlotRequest, notice: @escaping Notice = { _, _, _ in },
         _ body: @Sendable (_ isSpare: Bool) async throws -> T
     ) async throws -> T {
         try Task.checkCancellation()
@@ -86,17 +91,26 @@ package actor Slots {
 
     /// Tells the reason of a wait whenever it changes, until the task is cancelled.
     private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
-        var shown: SlotWait?
+        var shown: (wait: SlotWait, holders: [BuildID], since: MonotonicInstant)?
         while (try? await Task.sleep(for: WaitNotice.patience)) != nil {
             // Only waiting steps gain from the passing of time, so they are the queue's alarm clock.
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
-            guard let wait = queue.wait(of: ticket), wait != shown else { continue }
-            if let shown { notice(shown, true) }
-            notice(wait, false)
-            shown = wait
+            guard let wait = queue.wait(of: ticket) else { continue }
+            if let shown, shown.wait == wait, now - shown.since < Self.holdersPeriod || shown.holders == holders {
+                continue
+            }
+            if let shown { notice(shown.wait, shown.holders, true) }
+            notice(wait, holders, false)
+            shown = (wait, holders, now)
         }
-        if let shown { notice(shown, true) }
+        if let shown { notice(shown.wait, shown.holders, true) }
+    }
+
+    private var holders: [BuildID] {
+        let holders = knownHolders ?? queue.holders
+        knownHolders = holders
+        return holders
     }
 
     private var now: MonotonicInstant { .zero + origin.duration(to: .now) }
@@ -130,6 +144,7 @@ package actor Slots {
 
     private func handle(_ event: SlotQueue.Event) {
         let effects = queue.handle(event, at: now)
+        knownHolders = nil
         let counts = (running: queue.runningCount, queued: queue.waitingCount)
         load.withLock { $0 = counts }
         for effect in effects {

@@ -27,10 +27,10 @@ extension Build {
             case .ofFailure(let id): trees.append(try await failures.localTree(id, in: held, node.fetcher))
             }
         }
-        let container = try await node.steps.openContainer(
-            wanted, trees: trees,
-            context: OperationContext(session: request.session, entitlements: request.entitlements)
-        ) { [containers] container in
+        var context = OperationContext(session: request.session, entitlements: request.entitlements)
+        context.diskLimit = await node.disk.stepLimit
+        let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
+            [containers] container in
             held.release()
             containers.remove(container)
         }

@@ -22,7 +22,7 @@ struct DispatchGate: Sendable {
         } else {
             request.build += " files"
         }
-        let notice: Slots.Notice = { [feed = work.feed] wait, isOver in
+        let notice: Slots.Notice = { [feed = work.feed] wait, _, isOver in
             let line =
                 if case .limit(let steps) = wait {
                     "waiting for another step of this build, whose max-parallelism is \(steps)"

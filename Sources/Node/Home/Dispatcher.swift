@@ -45,6 +45,8 @@ struct Dispatcher: Sendable {
         var copies: HomeCopies?
         /// The times that the home expects; nil for operations that are no steps.
         var outlook: StepOutlook?
+        /// Those of all builds that want it.
+        var crashes: [StepCrashes] = []
         /// Hears the seconds that it ran.
         var timed: @Sendable (Double) async -> Void = { _ in }
     }
@@ -206,6 +208,8 @@ struct Dispatcher: Sendable {
         execution.outlook = work.outlook
         execution.buildPriority = work.terms.terms.priority
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
+        var lost: PeerID?
+        defer { for crashes in work.crashes { crashes.ended(work.assignment.key, lost: lost) } }
         do {
             let outcome =
                 node == dialer.selfID
@@ -218,6 +222,9 @@ struct Dispatcher: Sendable {
             }
             logger.info(
                 "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+            if !Task.isCancelled, dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining }) {
+                lost = node
+            }
             return .ended(.lost(node))
         }
     }
@@ -265,7 +272,13 @@ struct Dispatcher: Sendable {
                 feed.changeTrail { $0.ran = UnixTime.now() }
                 feed.begin()
             }, log: { feed.log($0, $1) },
-            progress: { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) })
+            progress: { [crashes = work.crashes, key = work.assignment.key] id, name, current, total, done in
+                guard name == StepAttempt.statusName else {
+                    return feed.status(id: id, name: name, current: current, total: total, done: done)
+                }
+                let node = PeerID(rawValue: UInt64(bitPattern: current))
+                for build in crashes { build.began(key, on: node, named: id) }
+            })
     }
 }
 

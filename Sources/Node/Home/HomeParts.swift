@@ -36,6 +36,7 @@ package struct HomeParts: Sendable {
     let givesSecrets: Bool
     /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
     let steps: StepExecutor
+    let disk: DiskKeeper
     let jobs: Jobs
     /// Makes the giver of copies for the build with a reference; nil if this node gives none.
     let resultCopies: @Sendable (String) -> HomeCopies?
@@ -61,7 +62,7 @@ package struct HomeParts: Sendable {
         self.provenanceFields = provenanceFields
         self.logger = logger
         self.jobs = jobs
-        steps = executing.executor.steps
+        (steps, disk) = (executing.executor.steps, executing.disk)
         resultCopies = { copiesContexts ? HomeCopies(build: $0, stores: stores, executor: executing.executor) : nil }
 
         let layouts = OCILayoutSource(loader: executing.loader)

@@ -1,6 +1,7 @@
 internal import DockerfileFrontend
 internal import Executing
 package import LiveItems
+internal import OCI
 internal import Peers
 package import Ports
 internal import Provenance
@@ -89,14 +90,41 @@ package final class OwnBuilds: BuildBackend {
                 session: request.session, entitlements: request.entitlements, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
                 firstRuns: StepPlaces(options: request.attributes), terms: terms, traits: request.client,
-                link: build.link, copies: request.client.hasOtherNodes ? home.resultCopies(request.reference) : nil))
+                link: build.link, copies: request.client.hasOtherNodes ? home.resultCopies(request.reference) : nil,
+                crashes: crashes(of: build)))
+        if let timeout = terms.timeout { stop(build, after: timeout) }
         return build
     }
+
+    private func crashes(of build: Build) -> StepCrashes {
+        let client = build.request.client
+        return StepCrashes(coordinator: home.dialer.selfID, earlier: client.crashes) {
+            [log = build.progress.log] attempt, counts in
+            guard client.hasOtherNodes else { return }
+            let status = StatusProgress(
+                id: attempt.text, vertex: Digest.of([]), name: StepAttempt.statusName, current: counts ? 1 : 0,
+                timestamp: UnixTime.now())
+            log.append(.status(status))
+        }
+    }
+
+    /// Fails the build when it has run for `timeout`, at this node and at its earlier coordinators.
+    private func stop(_ build: Build, after timeout: Duration) {
+        home.jobs.start(Self.timeoutJob(of: build), for: .current) {
+            guard (try? await Task.sleep(for: timeout - build.request.client.elapsed)) != nil else { return }
+            await build.stop(
+                reason: "the build ran longer than its timeout of \(timeout.components.seconds) s; "
+                    + "if it does not hang, raise --timeout (build argument PEERBUILD_TIMEOUT)")
+        }
+    }
+
+    private static func timeoutJob(of build: Build) -> String { "timeout of build " + build.request.reference }
 
     /// The builds that run, as the live page shows them.
     package var stories: [BuildStory] { state.withLock { Array($0.running.values) }.compactMap(\.story) }
 
     private func ended(_ build: Build) {
+        home.jobs.cancel(Self.timeoutJob(of: build))
         if let story = build.story {
             let saved = build.progress.changeStory { $0.imageBytes } &- story.registryBytes
             try? audience.outcome?.get().ended(story, registryBytesSaved: max(0, saved))

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Executing
 internal import Ports
 internal import Provenance
@@ -25,5 +26,9 @@ extension SolverShell {
         var link: AskerLink?
         /// Lets the results that are made here outlive this node.
         var copies: HomeCopies?
+        /// The nodes that crashed while they ran its steps.
+        var crashes = StepCrashes()
+        /// The nodes on which its steps were placed.
+        var executors: Set<PeerID> = []
     }
 }

@@ -14,7 +14,7 @@ internal import Telemetry
 /// Drives the solver of a home node: carries its effects out and tells it what came of them.
 package actor SolverShell {
     private(set) var solver = Solver()
-    private var clients: [BuildID: Client] = [:]
+    private(set) var clients: [BuildID: Client] = [:]
     /// What the vertices of live builds have shown, as far as they have shown anything.
     private var feeds: [VertexID: VertexFeed] = [:]
     /// Results of live vertices that were weighed against a run.
@@ -25,9 +25,9 @@ package actor SolverShell {
     private let sources: SourceIdentification
     private let contents: ContentDigests
     let dispatcher: Dispatcher
-    private let jobs: Jobs
+    let jobs: Jobs
     let dialer: any PeerDialer
-    private let leases: LeaseRenewal
+    let leases: LeaseRenewal
     let logger: Logger
     private var isKeepingResults = false
 
@@ -76,23 +76,15 @@ package actor SolverShell {
     /// branch longer than a lease lasts.
     private func keepResults() async {
         while !clients.isEmpty, (try? await Task.sleep(for: leases.period)) != nil {
-            var layers: [PeerID: [Digest]] = [:]
-            for result in solver.awaitedResults {
-                let chains = result.outputs.flatMap { $0?.layers.map(\.id) ?? [] }
-                for holder in result.holders where holder != dialer.selfID { layers[holder, default: []] += chains }
-            }
-            for client in clients.values {
-                layers.merge(client.failures.awaited(from: dialer.selfID), uniquingKeysWith: +)
-            }
-            for (holder, layers) in layers.sorted(by: { $0.key < $1.key }) {
-                await leases.renew(Set(layers).sorted(), at: [holder])
-            }
+            await renewLeases()
         }
         isKeepingResults = false
     }
 
-    /// The build is over: what only it wanted is stopped.
-    func end(_ build: BuildID) {
+    /// The build is over: what only it wanted is stopped, and its leases are released.
+    func end(_ build: BuildID) async {
+        let holders = leaseHolders(of: build)
+        clients[build]?.crashes.close()
         apply(solver.handle(.released(build: build)))
         if let client = clients.removeValue(forKey: build) {
             for feed in feeds.values { feed.leave(client.progress) }
@@ -103,6 +95,7 @@ package actor SolverShell {
         for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
             for continuation in continuations { continuation.resume(throwing: CancellationError()) }
         }
+        if let holders { await releaseLeases(of: build, at: holders) }
     }
 
     /// The tree of an edge, once it exists somewhere.
@@ -168,8 +161,11 @@ package actor SolverShell {
     /// Who came first is first: a graph that came with another build's result belongs to that one.
     private func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
 
-    /// Seeks anew, or makes anew, what builds still want of a peer that is gone.
-    package func nodeLost(_ peer: PeerID) { apply(solver.handle(.nodeLost(peer))) }
+    /// Seeks anew, or makes anew, what builds still want of a peer that has crashed or, with `hasLeft`, was stopped.
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
+        for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
+        apply(solver.handle(.nodeLost(peer)))
+    }
 
     /// Nobody gives the layers of a result: it is sought again, and made anew if need be, when it is asked for.
     func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
@@ -345,6 +341,11 @@ package actor SolverShell {
         }
     }
 
+    private func placed(_ id: VertexID, on node: PeerID) {
+        for build in solver.builds(of: id) { clients[build]?.executors.insert(node) }
+        handle(.placed(id, on: node))
+    }
+
     private func run(_ assignment: Assignment) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let (build, client) = owners(of: id).first else { return }
@@ -355,6 +356,11 @@ package actor SolverShell {
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
         work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
+        work.crashes = owners(of: id).map(\.1.crashes)
+        if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
+            guard !Task.isCancelled else { return }
+            return handle(.failed(id, failure))
+        }
         work.outlook = solver.outlook(of: id)
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
@@ -364,7 +370,7 @@ package actor SolverShell {
             guard !Task.isCancelled else { return }
             return handle(.finished(id, record.result, .merged(with: record.result.holders.first ?? dialer.selfID)))
         }
-        let outcome = await dispatcher.run(work) { node in await self.handle(.placed(id, on: node)) }
+        let outcome = await dispatcher.run(work) { node in await self.placed(id, on: node) }
         guard !Task.isCancelled else { return }
         switch outcome {
         case .finished(let result, let outcome): handle(.finished(id, result, outcome))

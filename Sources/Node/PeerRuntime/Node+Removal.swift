@@ -117,7 +117,9 @@ extension Node {
     /// Those layers that no build of this node awaits, and no snapshot, transfer or promise needs.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
         let awaited = await home.solver.awaitedHere
-        return layers.filter { !stores.snapshots.isNeeded($0) && !awaited.contains($0) }
+        return layers.filter {
+            !stores.snapshots.isNeeded($0) && !executing.records.isLeased($0) && !awaited.contains($0)
+        }
     }
 
     /// Removes layers and the records that need them; returns those that are gone.

@@ -68,7 +68,8 @@ extension Node: LocalCache {
                     guard let self else { throw CancellationError() }
                     return try await diskUsage()
                 }, promised: { [weak self] in await self?.promised($0) ?? [] },
-                remove: { [weak self] in try await self?.removeUsage($0, promisedUntil: $1, removed: $2) }))
+                remove: { [weak self] in try await self?.removeUsage($0, promisedUntil: $1, removed: $2) },
+                layerBytes: { [snapshots = stores.snapshots] in snapshots.totals.bytes }))
     }
 
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {

@@ -96,14 +96,14 @@ package final class Node: Sendable {
     private static func stepExecutor(
         _ settings: NodeParameters, _ stores: NodeStores, _ logger: Logger
     ) throws -> StepExecutor {
-        try StepExecutor(
-            configuration: StepExecutorConfiguration(
-                root: stores.root, runtimePath: settings.runtimePath,
-                forbidsNewPrivileges: settings.forbidsNewPrivileges,
-                network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
-                    logger.warning("\($0)")
-                }, devices: settings.devices),
-            snapshots: stores.snapshots)
+        var configuration = StepExecutorConfiguration(
+            root: stores.root, runtimePath: settings.runtimePath, forbidsNewPrivileges: settings.forbidsNewPrivileges,
+            network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
+                logger.warning("\($0)")
+            }, devices: settings.devices)
+        configuration.limits = settings.stepLimits
+        configuration.warn = { logger.warning("\($0)") }
+        return try StepExecutor(configuration: configuration, snapshots: stores.snapshots)
     }
 
     private static func history(
@@ -237,6 +237,6 @@ package final class Node: Sendable {
         await executing.reunion.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
         await executing.board.nodeLost(peer)
-        await home.solver.nodeLost(peer)
+        await home.solver.nodeLost(peer, hasLeft: change.kind == .left)
     }
 }

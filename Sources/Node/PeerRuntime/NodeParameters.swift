@@ -39,6 +39,8 @@ package struct NodeParameters: Sendable {
     package var slots: Int
     /// Steps more that small and urgent builds may run while others fill the slots; nil for half as many.
     package var spareSlots: Int?
+    /// Limits of memory, processes and time for steps; their disk limit is in `disk`.
+    package var stepLimits = StepLimits()
     /// Bytes of the cache-map digest; above it only the most valuable keys are published.
     package var mapBudget: Int
     /// Bytes a second of content that this node sends to peers at most; nil is no limit.

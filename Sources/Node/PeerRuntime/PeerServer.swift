@@ -122,12 +122,8 @@ struct PeerServer: Sendable {
         guard request.keys.count <= Self.keysMax else { throw PeerCallError.malformed("\(request.keys.count) keys") }
         var response = Peerbuild_Peer_V1_HaveResponse()
         for bytes in request.keys {
-            let leased = executing.records.lease(CacheKey(try PeerMessage.digest(bytes)))
-            if let leased {
-                snapshots.lease(
-                    leased.record.result.outputs.flatMap { $0?.layers.map(\.id) ?? [] }, for: RecordIndex.leaseTime)
-            }
-            response.records.append(leased.map { PeerMessage.record($0.record) } ?? Peerbuild_Peer_V1_Record())
+            let leased = executing.records.lease(CacheKey(try PeerMessage.digest(bytes)), to: request.leaseOwner)
+            response.records.append(leased.map { PeerMessage.record($0) } ?? Peerbuild_Peer_V1_Record())
         }
         try await stream.send(response)
         await stream.finish()
@@ -137,8 +133,7 @@ struct PeerServer: Sendable {
     func answer(_ request: HoldingQuery) -> HaveAnswer {
         let load = executing.slots.current
         return HaveAnswer(
-            number: request.number, sizes: request.keys.map { executing.records.lease($0)?.bytes },
-            leaseMilliseconds: UInt32(LeaseTable.lifetime.nanoseconds / 1_000_000),
+            number: request.number, sizes: request.keys.map { executing.records.bytes(of: $0) },
             running: UInt16(clamping: load.running), queued: UInt16(clamping: load.queued))
     }
 
@@ -204,7 +199,8 @@ struct PeerServer: Sendable {
         guard request.layers.count <= PeerMessage.layersMax else {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
-        let layers = executing.records.lease(layers: try request.layers.map(PeerMessage.digest))
+        let layers = executing.records.lease(
+            layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: request.releasedOwners)
         try await stream.send(
             Peerbuild_Peer_V1_LeaseResponse.with {
                 $0.leased = UInt32(layers.count)

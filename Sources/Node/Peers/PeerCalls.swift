@@ -5,6 +5,7 @@ package import OCI
 package import Solver
 internal import SwiftProtobuf
 internal import Tasks
+internal import Telemetry
 
 /// Short questions to a peer: one message there, one back.
 package struct PeerCalls: Sendable {
@@ -22,8 +23,13 @@ package struct PeerCalls: Sendable {
     }
 
     /// The peer's records of `keys`, in order; nil where it has none.
+    ///
+    /// The peer leases their layers to the current build.
     package func have(_ keys: [CacheKey], at peer: PeerID) async throws -> [FoundRecord?] {
-        let request = Peerbuild_Peer_V1_HaveRequest.with { $0.keys = keys.map { Data($0.digest.bytes) } }
+        let request = Peerbuild_Peer_V1_HaveRequest.with {
+            $0.keys = keys.map { Data($0.digest.bytes) }
+            $0.leaseOwner = BuildScope.current?.build ?? ""
+        }
         let answer = try await ask(.have, peer, request, Peerbuild_Peer_V1_HaveResponse.self, Self.answerLimit)
         guard answer.records.count == keys.count else { throw PeerCallError.malformed("an answer of another length") }
         return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
@@ -64,8 +70,16 @@ package struct PeerCalls: Sendable {
     }
 
     /// Keeps layers at the peer from being collected for a while; returns those that it has.
-    package func lease(_ layers: [Digest], at peer: PeerID) async throws -> Set<Digest> {
-        let request = Peerbuild_Peer_V1_LeaseRequest.with { $0.layers = layers.map { Data($0.bytes) } }
+    ///
+    /// The earlier leases of the `released` owners end at the same time. Leases of the empty `owner` only expire.
+    package func lease(
+        _ layers: [Digest], at peer: PeerID, owner: String = "", releasing released: [String] = []
+    ) async throws -> Set<Digest> {
+        let request = Peerbuild_Peer_V1_LeaseRequest.with {
+            $0.layers = layers.map { Data($0.bytes) }
+            $0.owner = owner
+            $0.releasedOwners = released
+        }
         let answer = try await ask(.lease, peer, request, Peerbuild_Peer_V1_LeaseResponse.self, Self.answerLimit)
         // Versions before this answer only say how many.
         guard answer.layers.isEmpty else { return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers) }

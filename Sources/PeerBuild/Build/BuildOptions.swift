@@ -35,6 +35,7 @@ struct BuildOptions: ParsableArguments {
     @Option(help: "Memory that each RUN step may have, such as 2g.") var memory: SizeArgument?
     @Option(help: "low, normal or high: steps of more urgent builds start first.") var priority: String?
     @Option(help: "RUN steps of this build at once in the whole cluster.") var maxParallelism: String?
+    @Option(help: "Time after which the build fails, such as 30m; no limit by default.") var timeout: String?
     @Option(
         name: [.customShort("o"), .customLong("output")], help: "type=local|tar|oci|docker|image|registry|cacheonly,…")
     var outputs: [String] = []

@@ -143,6 +143,7 @@ struct BuildPlan {
         if let size = options.memory { request.attributes["memory"] = String(size.bytes) }
         request.attributes["peerbuild.priority"] = options.priority
         request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
+        request.attributes["peerbuild.timeout"] = options.timeout
     }
 
     private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {

@@ -54,6 +54,13 @@ struct ConfigurationFile {
             case "registry": readRegistries(value)
             case "cdi": readDevices(value)
             case "transfer": section(value, [key], ["rate-limit": .rateLimit, "max-serving": .servingMax])
+            case "steps":
+                section(
+                    value, [key],
+                    [
+                        "memory-total": .stepMemory, "disk-limit": .stepDisk, "pids-limit": .stepPids,
+                        "timeout": .stepTimeout,
+                    ])
             case "history": section(value, [key], ["maxAge": .historyAge, "maxEntries": .historyEntries])
             case "cluster":
                 section(

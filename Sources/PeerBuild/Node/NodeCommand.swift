@@ -36,6 +36,13 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "Steps that run at the same time; the number of cores by default.") var slots: String?
     @Option(help: "Steps more for small and urgent builds while others fill the slots; half as many by default.")
     var spareSlots: String?
+    @Option(help: "Memory for all steps together, or 0 for no limit; by default what the node does not need.")
+    var stepMemoryTotal: String?
+    @Option(help: "What one step may write, such as 50GB or 40%, or 0 for no limit (default 30% of the usable space).")
+    var stepDiskLimit: String?
+    @Option(help: "Processes and threads of one step, or 0 for no limit (default 16384, less on a small system).")
+    var stepPidsLimit: String?
+    @Option(help: "Time after which a step is killed, or 0 for no limit (default 6h).") var stepTimeout: String?
     @Option(help: "KEY=VALUE that status shows; may be repeated.") var label: [String] = []
     @Option(help: "Platform to run steps for; may be repeated.") var platform: [String] = []
     @Option(help: "TOML file in the shape of buildkitd.toml.") var config: String?
@@ -105,6 +112,8 @@ struct NodeCommand: AsyncParsableCommand {
             (.clusterName, clusterName), (.slots, slots), (.logLevel, logLevel), (.logFormat, logFormat),
             (.authority, authority), (.certificate, certificate), (.key, key), (.runtime, runtime),
             (.cacheMax, cacheMax), (.cacheReserved, cacheReserved), (.cacheFreeMin, cacheMinFree),
+            (.stepMemory, stepMemoryTotal), (.stepDisk, stepDiskLimit), (.stepPids, stepPidsLimit),
+            (.stepTimeout, stepTimeout),
             (.packetLimit, packetLimit), (.insecure, insecure ? "true" : nil),
             (.noNewPrivileges, noNewPrivileges ? "true" : nil), (.mdns, mdns ? "true" : nil),
             (.networkMode, networkMode), (.networkRange, networkRange), (.spareSlots, spareSlots),

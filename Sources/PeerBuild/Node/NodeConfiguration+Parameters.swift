@@ -45,6 +45,7 @@ extension NodeConfiguration {
         if let historyEntries { parameters.historyEntries = historyEntries }
         parameters.slots = slots ?? ProcessInfo.processInfo.activeProcessorCount
         parameters.spareSlots = spareSlots
+        parameters.stepLimits = stepLimits
         parameters.mapBudget = mapBudget
         parameters.labels = labels
         parameters.platforms = platforms.isEmpty ? [.host] : platforms

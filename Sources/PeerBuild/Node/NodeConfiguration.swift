@@ -59,6 +59,8 @@ struct NodeConfiguration: Sendable, Hashable {
     /// Steps that run at the same time; nil means one a core.
     var slots: Int?
     var spareSlots: Int?
+    /// Limits of memory, processes and time for steps; their disk limit is in `disk`.
+    var stepLimits = StepLimits()
     /// Bytes a second of content to peers; nil is no limit.
     var rateLimit: Int?
     /// Streams of content that are served to peers at once; nil is the default.

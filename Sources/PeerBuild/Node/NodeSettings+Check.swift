@@ -24,7 +24,7 @@ extension NodeSettings {
         return configuration
     }
 
-    private struct Check {
+    struct Check {
         let settings: NodeSettings
         let hostName: String
         var faults: [String] = []
@@ -112,7 +112,7 @@ extension NodeSettings {
         }
 
         /// `90s`, `30m` or `24h`; a bare number is seconds.
-        private static func seconds(_ text: String) -> Int? {
+        static func seconds(_ text: String) -> Int? {
             let units: [Character: Int] = ["s": 1, "m": 60, "h": 3_600]
             guard let last = text.last else { return nil }
             let unit = units[last]
@@ -145,7 +145,7 @@ extension NodeSettings {
             }
         }
 
-        private mutating func diskSpace(_ key: Key) -> DiskSpace? {
+        mutating func diskSpace(_ key: Key) -> DiskSpace? {
             guard let text = text(key) else { return nil }
             let space = DiskSpace(argument: text)
             if space == nil { fault(key, text, DiskSpace.expected) }
@@ -167,6 +167,7 @@ extension NodeSettings {
                 result.spareSlots = 0
             }
             readDisk(&result.disk)
+            readStepLimits(&result)
             if let text = text(.mapBudget) {
                 let range = NodeConfiguration.mapBudgetRange
                 if let bytes = SizeArgument(argument: text)?.bytes, range.contains(bytes) {
@@ -324,7 +325,7 @@ extension NodeSettings {
         // MARK: Values
 
         private func texts(_ key: Key) -> [String]? { settings.values[key]?.texts }
-        private func text(_ key: Key) -> String? { texts(key)?.last }
+        func text(_ key: Key) -> String? { texts(key)?.last }
 
         /// False when it is not set, or set to what is no flag.
         private mutating func flag(_ key: Key) -> Bool {
@@ -334,7 +335,7 @@ extension NodeSettings {
             return false
         }
 
-        private mutating func fault(_ key: Key, _ value: String, _ why: String) {
+        mutating func fault(_ key: Key, _ value: String, _ why: String) {
             let origin = settings.values[key]?.origin ?? "--\(key.rawValue)"
             faults.append("\(origin): \"\(value)\" \(why)")
         }

@@ -8,6 +8,7 @@ package import ClusterModel
 /// - **Spare slots.** A running step cannot give its slot back. So a small build gets a spare slot while a big one has more
 ///   slots than it, and any build gets one while a less urgent one runs. A step that stays long in a spare slot takes over
 ///   the next slot that becomes free. In a crowd a build that is known to be large gets none.
+/// - **Priority slot.** When nothing else lets it start, a high-priority build without a running step gets one extra slot.
 /// - **Memory.** A step starts only if the memory that it needed before fits beside that of the running steps. Others pass
 ///   it meanwhile only as far as they leave room for it. Nobody passes a step that has to run alone.
 ///
@@ -73,6 +74,7 @@ package struct SlotQueue: Sendable {
 
     package let slots: Int
     package let spareSlots: Int
+    private let hasPrioritySlot: Bool
     package let waitingMax: Int
     /// The time at which a step may start though nothing else happens; the caller sends `woke` then.
     package private(set) var wakeAt: MonotonicInstant?
@@ -84,6 +86,8 @@ package struct SlotQueue: Sendable {
     /// Builds with waiting steps.
     private var line: Set<BuildID> = []
     private var sparesTaken = 0
+    /// The step in the priority slot, which is a spare slot but not one of `sparesTaken`.
+    private var priorityTicket: Ticket?
     /// Steps of small builds that have got a slot since the last other step.
     private var smallStreak = 0
     private var arrivals = 0
@@ -93,11 +97,12 @@ package struct SlotQueue: Sendable {
     private var heldBytes: Int64 = 0
     private var estimates = MemoryEstimates()
 
-    /// At most `slots + spareSlots` steps run at once, and at most `waitingMax` wait.
-    package init(slots: Int, spareSlots: Int = 0, waitingMax: Int = waitingMaxDefault) {
+    /// At most `slots + spareSlots` steps run at once, and one more with `hasPrioritySlot`; at most `waitingMax` wait.
+    package init(slots: Int, spareSlots: Int = 0, hasPrioritySlot: Bool = false, waitingMax: Int = waitingMaxDefault) {
         precondition(slots > 0 && spareSlots >= 0, "a queue with \(slots) slots and \(spareSlots) spare ones")
         self.slots = slots
         self.spareSlots = spareSlots
+        self.hasPrioritySlot = hasPrioritySlot
         self.waitingMax = waitingMax
     }
 
@@ -107,6 +112,13 @@ package struct SlotQueue: Sendable {
     /// Steps that run, those in spare slots included.
     package var runningCount: Int { running.count }
     package var waitingCount: Int { waiting.count }
+
+    /// The builds that have running steps, each once, ordered by the start of their oldest step.
+    package var holders: [BuildID] {
+        var seen: Set<BuildID> = [""]
+        let steps = running.sorted { ($0.value.since, $0.key) < ($1.value.since, $1.key) }
+        return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
+    }
 
     /// Takes what happened and returns the steps that start now, in order.
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
@@ -122,7 +134,7 @@ package struct SlotQueue: Sendable {
         case .woke: break
         }
         var effects: [Effect] = []
-        while let effect = startNext(at: now) { effects.append(effect) }
+        while let effect = startNext(at: now) ?? startInPrioritySlot(at: now) { effects.append(effect) }
         let mayLend = sparesTaken < spareSlots && line.contains { (accounts[$0]?.running ?? 0) < running.count }
         wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakePeriod : nil
         return effects
@@ -140,6 +152,7 @@ package struct SlotQueue: Sendable {
 
     /// Whether a step that came now would start at once in a spare slot.
     package func wouldLend(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
+        if !hasFreeSlot, qualifiesForPrioritySlot(request) { return true }
         let account = accounts[request.build] ?? SlotAccount(at: now)
         guard !hasFreeSlot, sparesTaken < spareSlots, account.waiting.isEmpty else { return false }
         guard !running.values.contains(where: \.request.isAlone) else { return false }
@@ -192,17 +205,21 @@ package struct SlotQueue: Sendable {
             if accounts[build]?.waiting.isEmpty == true { line.remove(build) }
         } else if let step = running.removeValue(forKey: ticket) {
             accounts[step.request.build]?.add(running: -1, at: now)
-            if step.isSpare { sparesTaken -= 1 } else { takeOverSlot(at: now) }
+            if step.isSpare { freeSpareSlot(of: ticket) } else { takeOverSlot(at: now) }
         }
     }
 
     /// Moves the oldest long step from a spare slot to the one that has become free.
     private mutating func takeOverSlot(at now: MonotonicInstant) {
-        guard sparesTaken > 0 else { return }
+        guard sparesTaken > 0 || priorityTicket != nil else { return }
         let long = running.filter { $0.value.isSpare && now - $0.value.since >= Self.longStep }
         guard let oldest = long.min(by: { ($0.value.since, $0.key) < ($1.value.since, $1.key) }) else { return }
         running[oldest.key]?.isSpare = false
-        sparesTaken -= 1
+        freeSpareSlot(of: oldest.key)
+    }
+
+    private mutating func freeSpareSlot(of ticket: Ticket) {
+        if ticket == priorityTicket { priorityTicket = nil } else { sparesTaken -= 1 }
     }
 
     private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
@@ -213,7 +230,26 @@ package struct SlotQueue: Sendable {
 
     // MARK: The next step
 
-    private var hasFreeSlot: Bool { running.count - sparesTaken < slots }
+    private var hasFreeSlot: Bool { running.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots }
+
+    private func qualifiesForPrioritySlot(_ request: SlotRequest) -> Bool {
+        hasPrioritySlot && priorityTicket == nil && request.priority == .high && !request.isAlone
+            && accounts[request.build]?.running ?? 0 == 0 && fits(request)
+    }
+
+    /// Also passes a step that runs alone, as that step may hang.
+    private mutating func startInPrioritySlot(at now: MonotonicInstant) -> Effect? {
+        guard hasPrioritySlot, priorityTicket == nil else { return nil }
+        let qualified = line.compactMap { build -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
+            guard let ticket = accounts[build]?.waiting.first, let (request, arrival) = waiting[ticket] else {
+                return nil
+            }
+            return qualifiesForPrioritySlot(request) ? (ticket, request, arrival) : nil
+        }
+        guard let first = qualified.min(by: { $0.arrival < $1.arrival }) else { return nil }
+        priorityTicket = first.ticket
+        return start(first.ticket, first.request, hasPassed: false, at: now)
+    }
 
     private mutating func startNext(at now: MonotonicInstant) -> Effect? {
         guard !line.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
@@ -238,10 +274,10 @@ package struct SlotQueue: Sendable {
     private mutating func start(
         _ ticket: Ticket, _ request: SlotRequest, hasPassed: Bool, at now: MonotonicInstant
     ) -> Effect {
-        let isSpare = !hasFreeSlot
+        let isSpare = ticket == priorityTicket || !hasFreeSlot
         remove(ticket, at: now)
         running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasPassed: hasPassed)
-        if isSpare { sparesTaken += 1 }
+        if isSpare, ticket != priorityTicket { sparesTaken += 1 }
         if request.outlook?.isSmall != true { smallStreak = 0 } else if !isSpare { smallStreak += 1 }
         round = max(round, accounts[request.build]?.turn ?? 0)
         accounts[request.build]?.turn = round + 1

@@ -36,6 +36,8 @@ struct ProcessPump {
     let sockets: [SSHSocket]
     let accepted: @Sendable (String, FileDescriptor) -> Void
     let started: @Sendable () -> Void
+    /// Set for a container's first process, whose pump enforces the limits of the whole container.
+    var monitor: ResourceMonitor?
 
     private var streams: Streams
     private var hasStarted = false
@@ -92,7 +94,9 @@ struct ProcessPump {
         let sources = sources(orders)
         var requests = sources.map { pollfd(fd: $0.1, events: $0.2, revents: 0) }
         let patience =
-            isCancelled ? Self.killIntervalMilliseconds : hasStarted ? -1 : Self.startIntervalMilliseconds
+            isCancelled
+            ? Self.killIntervalMilliseconds
+            : hasStarted ? monitor?.waitMilliseconds ?? -1 : Self.startIntervalMilliseconds
         guard poll(&requests, nfds_t(requests.count), patience) >= 0 else { return false }
         var hasEnded = false
         var finished: [Int] = []
@@ -109,6 +113,7 @@ struct ProcessPump {
             }
         }
         for index in finished.reversed() { streams.outputs.remove(at: index) }
+        if !isCancelled, !hasEnded, monitor?.check() == true { isCancelled = true }
         if isCancelled, !hasEnded { kill() }
         return hasEnded
     }

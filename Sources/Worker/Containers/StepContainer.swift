@@ -35,6 +35,8 @@ package final class StepContainer: BuildContainer {
     private let cancellation: CancellationSignal
     /// What every process lives with; nil before it was started.
     private let first = Mutex<InteractiveProcess?>(nil)
+    /// The limit for which the container was killed.
+    private let violation = Mutex<LimitViolation?>(nil)
     private let isReleasing = Mutex(false)
     private let released = Promise<Void>()
     private let connections: AsyncStream<(agentID: String, socket: FileDescriptor)>
@@ -105,7 +107,11 @@ package final class StepContainer: BuildContainer {
                 let (run, specification) = try steps.ready(
                     step, parts.root, parts.mounts, id: id, hasTerminal: request.hasTerminal, &parts.tidying)
                 let command = ["run", "--bundle", run.bundle]
-                try begin(process, request, run: run, command: command, name: name, sockets: parts.mounts.sockets)
+                // No step timeout: the container holds no slot, and ends with its build.
+                let subject = steps.limit(step, parts.mounts, &parts.tidying, timeout: .zero)
+                try begin(
+                    process, request, run: run, command: command, name: name, sockets: parts.mounts.sockets,
+                    monitoring: subject)
                 parts.running = (run, specification)
                 first.withLock { $0 = process }
             }
@@ -117,7 +123,7 @@ package final class StepContainer: BuildContainer {
     /// Starts the runtime for one process and carries its bytes from then on.
     private func begin(
         _ process: InteractiveProcess, _ request: ProcessRequest, run: ContainerRun, command: [String], name: String,
-        sockets: [SSHSocket]
+        sockets: [SSHSocket], monitoring subject: ResourceMonitor.Subject? = nil
     ) throws {
         let (pidPath, log) = ("\(run.bundle)/\(name).pid", "\(run.bundle)/\(name).log")
         var options = ["--pid-file", pidPath]
@@ -128,13 +134,22 @@ package final class StepContainer: BuildContainer {
             command + options + [id], log: log, input: ends.input, output: ends.output, errors: ends.errors)
         let (streams, cancellation, accepted) = (ends.own, cancellation, accepted)
         let arguments = request.meta.args
-        process.run { link, started in
+        process.run { [self] link, started in
             var pump = ProcessPump(
                 runtime: runtime, pidPath: pidPath, streams: streams, link: link, cancellation: cancellation,
                 groups: run.groups, sockets: sockets, accepted: { accepted.yield((agentID: $0, socket: $1)) },
                 started: started)
-            return pump.run()
-        } meaning: { code in
+            guard let subject else { return pump.run() }
+            let monitor = ResourceMonitor(subject)
+            pump.monitor = monitor
+            let code = pump.run()
+            if !cancellation.isRaised { monitor.finish(code: code, hasFailed: code != 0) }
+            if monitor.violation != nil { subject.groups.killAll() }
+            monitor.cleanUpCacheMounts()
+            violation.withLock { $0 = monitor.violation }
+            return code
+        } meaning: { [self] code in
+            if let limit = violation.withLock({ $0 }) { return .killed(limit.description) }
             if cancellation.isRaised { return .released }
             guard code != 0, let reason = ContainerRun.runtimeError(in: log) else { return .exited(code) }
             return .notStarted(OperationError.notStarted(arguments: arguments, reason: reason).description)
@@ -194,7 +209,7 @@ package final class StepContainer: BuildContainer {
         case nil, .exited(0): break
         case .released: throw CancellationError()
         case .exited(let code): throw BuildError("exit code: \(code)", exitCode: code)
-        case .notStarted(let reason): throw BuildError(reason)
+        case .notStarted(let reason), .killed(let reason): throw BuildError(reason)
         }
     }
 

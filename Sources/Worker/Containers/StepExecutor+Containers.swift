@@ -75,9 +75,10 @@ extension StepExecutor {
         tidying.network?.end()
         let place = BlockingThread.begin { [self] in makePlace(request, runtime, groups) }
         tidying.place = place
+        tidying.isNested = nest(request, runtime, groups)
         let network = networks.lend(request.op.network, isPrivileged: request.op.security == .insecure)
         tidying.network = network
-        var specification = try specify(request, root, mounts, groups: groups)
+        var specification = try specify(request, root, mounts, groups: tidying.isNested ? groups.inner : groups)
         specification.network = try network.connection()
         specification.hasTerminal = hasTerminal
         let run = try write(

@@ -10,6 +10,7 @@ internal import Processes
 struct ArchiveUnpacker {
     let tree: RootedTree
     let owner: FileActions.Owner?
+    let quota: WriteQuota
 
     private static let searchPath = ["/usr/bin", "/bin", "/usr/local/bin"]
     /// As many as `ArchiveCompression` looks at.
@@ -42,7 +43,7 @@ struct ArchiveUnpacker {
         try tree.makeDirectories(target, mode: 0o755, owner: owner ?? (0, 0))
         // For the archive the directory is all there is: its links cannot lead to the rest of the tree.
         let directory = try tree.open(target, O_RDONLY | O_DIRECTORY)
-        var extractor = TarExtractor(tree: try RootedTree(directory.procPath), owner: owner)
+        var extractor = TarExtractor(tree: try RootedTree(directory.procPath), owner: owner, quota: quota)
         try extractor.extract(stream)
         try stream.finish()
         return true

@@ -12,6 +12,7 @@ struct FileActions {
     typealias Owner = (uid: UInt32, gid: UInt32)
 
     let tree: RootedTree
+    let quota: WriteQuota
     private static let root: Owner = (0, 0)
 
     func makeFile(_ action: Pb_FileActionMkFile, owner: Owner?) throws {
@@ -83,7 +84,7 @@ struct FileActions {
             guard action.allowEmptyWildcard else { throw OperationError.notFound(path: action.src) }
             return []
         }
-        var copier = TreeCopier(try options(action, owner), writes: writes)
+        var copier = TreeCopier(try options(action, owner), writes: writes, quota: quota)
         var hasUnpacked = false
         var made: [RootedTree.Location] = []
         for path in paths {
@@ -94,7 +95,7 @@ struct FileActions {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
             if action.attemptUnpackDockerCompatibility, status.st_mode & S_IFMT == S_IFREG,
-                try ArchiveUnpacker(tree: tree, owner: owner).unpack(source, place, into: action.dest)
+                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, place, into: action.dest)
             {
                 hasUnpacked = true
                 continue

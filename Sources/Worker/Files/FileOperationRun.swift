@@ -18,6 +18,7 @@ final class FileOperationRun {
     private let op: Pb_FileOp
     private let inputs: [LayerChain]
     private let snapshots: SnapshotStore
+    private let quota: WriteQuota
     /// By action; how often each result is used, an output counts too.
     private var results: [Result] = []
     private var uses: [Int]
@@ -30,11 +31,12 @@ final class FileOperationRun {
 
     private static let outputsMax = 1024
 
-    init(_ op: Pb_FileOp, inputs: [LayerChain], snapshots: SnapshotStore) throws(OperationError) {
+    init(_ op: Pb_FileOp, inputs: [LayerChain], snapshots: SnapshotStore, quota: WriteQuota) throws(OperationError) {
         guard !op.actions.isEmpty else { throw .invalid("a file op needs at least one action") }
         self.op = op
         self.inputs = inputs
         self.snapshots = snapshots
+        self.quota = quota
         uses = Array(repeating: 0, count: op.actions.count)
         for (number, action) in op.actions.enumerated() {
             for index in Self.references(action) {
@@ -104,7 +106,7 @@ final class FileOperationRun {
     }
 
     private func perform(_ action: Pb_FileAction, in work: WorkSnapshot) throws {
-        let tree = FileActions(tree: try RootedTree(work.path))
+        let tree = FileActions(tree: try RootedTree(work.path), quota: quota)
         var contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
         switch action.action {
         case .mkfile(let file): try tree.makeFile(file, owner: try owner(file.hasOwner ? file.owner : nil, work))

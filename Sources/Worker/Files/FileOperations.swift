@@ -19,9 +19,13 @@ package final class FileOperations: Sendable {
         let snapshots = snapshots
         let results = try await BlockingThread.run {
             try OperationError.ofOperation {
-                let run = try FileOperationRun(op, inputs: inputs, snapshots: snapshots)
+                let quota = WriteQuota(context.diskLimit)
+                let run = try FileOperationRun(op, inputs: inputs, snapshots: snapshots, quota: quota)
                 defer { run.release() }
                 do { return try run.execute() } catch {
+                    if let limit = quota.exceededLimit {
+                        throw OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)
+                    }
                     if let leaveBehind = context.leaveBehind {
                         leaveBehind(run.leftBehind(), run.position)
                     }

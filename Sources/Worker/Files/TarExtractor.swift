@@ -12,12 +12,14 @@ struct TarExtractor {
     let tree: RootedTree
     /// Owner of everything; nil keeps the archive's.
     let owner: FileActions.Owner?
+    let quota: WriteQuota
 
     private var directoryTimes: [(location: RootedTree.Location, time: timespec)] = []
 
-    init(tree: RootedTree, owner: FileActions.Owner?) {
+    init(tree: RootedTree, owner: FileActions.Owner?, quota: WriteQuota) {
         self.tree = tree
         self.owner = owner
+        self.quota = quota
     }
 
     /// Makes all members; `ArchiveError` says why an archive is refused.
@@ -35,6 +37,7 @@ struct TarExtractor {
         let shown = String(decoding: entry.name, as: UTF8.self)
         let location = try locate(entry.name, shown)
         guard !location.components.isEmpty else { return }
+        try quota.charge(DiskUsageMeter.entryBytes, for: shown)
         let parentPath = RootedTree.Location(components: Array(location.components.dropLast()), existing: 0)
         try tree.makeDirectories(parentPath.text, mode: 0o755, owner: owner ?? (0, 0))
         let (parent, name) = try tree.openParent(of: location)
@@ -87,6 +90,7 @@ struct TarExtractor {
         var end: Int64 = 0
         try reader.content(of: entry) { piece, offset in
             if offset > end, lseek(number, off_t(offset), SEEK_SET) < 0 { throw Self.failed("seek", shown) }
+            try quota.charge(Int64(piece.count), for: shown)
             try file.writeAll(piece, name: shown)
             end = offset + Int64(piece.count)
         }

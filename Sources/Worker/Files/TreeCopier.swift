@@ -58,6 +58,7 @@ struct TreeCopier {
 
     private let options: Options
     private let writes: PendingWrites?
+    private let quota: WriteQuota?
     /// Where the first name of each file with several went.
     private var links: [Inode: (directory: [CChar], name: [CChar])] = [:]
     /// The target directory of the last such file, and its path.
@@ -68,9 +69,10 @@ struct TreeCopier {
     private var listed: [Listed] = []
 
     /// Tells `writes` how much it has written.
-    init(_ options: Options, writes: PendingWrites? = nil) {
+    init(_ options: Options, writes: PendingWrites? = nil, quota: WriteQuota? = nil) {
         self.options = options
         self.writes = writes
+        self.quota = quota
     }
 
     /// Copies what is in one directory into another, with the directory's own metadata.
@@ -260,6 +262,7 @@ struct TreeCopier {
     }
 
     private func copyFile(_ file: Entry) throws(SystemError) {
+        try quota?.charge(Int64(file.status.st_blocks) * 512, for: file.target.shown)
         let (source, target) = try FileCopy.make(of: file.source, file.status, at: file.target)
         writes?.add(Int64(file.status.st_blocks) * 512)
         guard linux_has_attributes(source.number) == 0 else { return try copyMetadata(file) }

@@ -21,7 +21,7 @@ enum DelegatedGroup {
             StepPlace.write(members.map(String.init), to: directory + "/node/cgroup.procs")
         else { return nil }
         for group in [directory, directory + "/steps"] {
-            for controller in ["memory", "cpu", "cpuset"] {
+            for controller in ["memory", "cpu", "cpuset", "pids"] {
                 _ = StepPlace.write(["+" + controller], to: group + "/cgroup.subtree_control")
             }
         }

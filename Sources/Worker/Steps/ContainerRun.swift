@@ -36,7 +36,7 @@ struct ContainerRun {
     private static let environment = ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
 
     func run(
-        log: inout StepLog, gauge: MemoryGauge, cancellation: CancellationSignal, sockets: [SSHSocket],
+        log: inout StepLog, monitor: ResourceMonitor, cancellation: CancellationSignal, sockets: [SSHSocket],
         accepted: (String, FileDescriptor) -> Void
     ) throws -> Outcome {
         if cancellation.isRaised { return .cancelled }
@@ -44,7 +44,7 @@ struct ContainerRun {
         let errors = try Pipe()
         let (process, watch) = try startWatched(output: output, errors: errors)
         let (code, obstacle) = pump(
-            process, watch, [output.reading, errors.reading], log: &log, gauge: gauge, cancellation: cancellation,
+            process, watch, [output.reading, errors.reading], log: &log, monitor: monitor, cancellation: cancellation,
             sockets: sockets, accepted: accepted)
         if cancellation.isRaised {
             cleanUp()
@@ -54,6 +54,8 @@ struct ContainerRun {
             cleanUp()
             return .needsRoot(reason: obstacle)
         }
+        // The monitor has had it killed, which is no error of the runtime.
+        if monitor.violation != nil { return .exited(ResourceMonitor.killedCode) }
         guard code != 0, let reason = Self.runtimeError(in: logPath) else { return .exited(code) }
         cleanUp()
         return .notStarted(reason: reason)
@@ -96,7 +98,7 @@ struct ContainerRun {
     /// Gives the exit code, and the reason if `watch` has ended the step.
     private func pump(
         _ process: ChildProcess, _ watch: PrivilegeWatch?, _ streams: [FileDescriptor], log: inout StepLog,
-        gauge: MemoryGauge,
+        monitor: ResourceMonitor,
         cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
     ) -> (code: Int32, obstacle: String?) {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
@@ -113,9 +115,8 @@ struct ContainerRun {
         var attempts = 0
         while true {
             let isCancelled = requests[cancelIndex].fd < 0
-            let patience = isCancelled ? Self.killIntervalMilliseconds : MemoryGauge.periodMilliseconds
+            let patience = isCancelled ? Self.killIntervalMilliseconds : monitor.waitMilliseconds
             let count = poll(&requests, nfds_t(requests.count), patience)
-            gauge.lookIfDue()
             if count < 0 { continue }
             for index in streams.indices where requests[index].revents != 0 {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }
@@ -130,7 +131,9 @@ struct ContainerRun {
                 requests[watchIndex].fd = -1
             }
             if obstacle != nil { requests[watchIndex].fd = -1 }
-            if requests[cancelIndex].revents != 0 || obstacle != nil { requests[cancelIndex].fd = -1 }
+            if !isCancelled, requests[cancelIndex].revents != 0 || obstacle != nil || monitor.check() {
+                requests[cancelIndex].fd = -1
+            }
             if requests[cancelIndex].fd < 0 {
                 groups.killAll(startedBy: process)
                 attempts += 1

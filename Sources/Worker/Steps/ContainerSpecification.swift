@@ -37,6 +37,9 @@ struct ContainerSpecification {
         "CAP_SYS_CHROOT",
     ]
 
+    /// The maximum: when memory runs out, the kernel kills steps before the node and other programs.
+    private static let oomScoreAdjustment: Int64 = 1_000
+
     private static let maskedPaths = [
         "/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats",
         "/proc/sched_debug", "/proc/scsi", "/proc/timer_list", "/proc/timer_stats", "/sys/devices/virtual/powercap",
@@ -86,6 +89,7 @@ struct ContainerSpecification {
             ("cwd", .text(directory)),
             ("capabilities", .object([("bounding", set), ("effective", set), ("permitted", set)])),
             ("rlimits", .array(ulimits.map(Self.json))),
+            ("oomScoreAdj", .number(Self.oomScoreAdjustment)),
             ("noNewPrivileges", .boolean(forbidsNewPrivileges && !isInsecure)),
         ])
     }

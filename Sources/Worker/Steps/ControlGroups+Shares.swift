@@ -10,18 +10,17 @@ extension ControlGroups {
 
     var inner: ControlGroups { ControlGroups(path: path + "/" + Self.innerName) }
 
-    /// Gives a group of version 2 the files of memory and processors: each group above has to hand them down.
+    /// Gives a group of version 2 the memory, cpu and pids controllers: each group above has to hand them down.
     ///
     /// `write` puts a text into a file, and says whether the kernel took it.
     func enableControllers(_ write: (_ text: String, _ file: String) -> Bool) {
-        let names = path.split(separator: "/")
-        for depth in names.indices {
-            let file = ([Self.root] + names[..<depth].map(String.init) + ["cgroup.subtree_control"])
-                .joined(separator: "/")
+        for ancestor in ancestors {
+            let file = Self.root + ancestor.path + "/cgroup.subtree_control"
             // A group with processes refuses memory. It would take `cpu`, and the groups below it no process after that
             // (cgroup-v2.rst, "Threads").
             guard write("+memory", file) else { return }
             _ = write("+cpu", file)
+            _ = write("+pids", file)
         }
     }
 

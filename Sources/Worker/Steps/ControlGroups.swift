@@ -3,7 +3,7 @@ internal import Glibc
 internal import Processes
 
 /// The control groups of one path, in every hierarchy that the node has: v2, or v1 with its several ones.
-struct ControlGroups {
+struct ControlGroups: Sendable {
     static let root = "/sys/fs/cgroup"
     /// Deepest nesting below a step's group that is looked at.
     private static let depthMax = 16
@@ -31,6 +31,24 @@ struct ControlGroups {
     private var directories: [String] {
         let candidates = [Self.root] + Self.entries(of: Self.root).map { "\(Self.root)/\($0)" }
         return candidates.map { $0 + path }.filter(Self.isDirectory)
+    }
+
+    /// The cgroups above this one, from the root down.
+    var ancestors: [ControlGroups] {
+        let names = path.split(separator: "/")
+        return names.indices.map { ControlGroups(path: names[..<$0].map { "/" + $0 }.joined()) }
+    }
+
+    /// The path of one of a controller's files.
+    func file(_ name: String, of controller: String, isUnified: Bool = Self.isUnified) -> String {
+        Self.root + (isUnified ? "" : "/" + controller) + path + "/" + name
+    }
+
+    /// The processes in the cgroups and below them.
+    var processes: Set<pid_t> {
+        var pids: Set<pid_t> = []
+        for directory in directories { Self.collect(directory, depth: 0, into: &pids) }
+        return pids
     }
 
     /// Kills every process in the groups; gives how many were found.

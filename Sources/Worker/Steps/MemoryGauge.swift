@@ -6,8 +6,6 @@
 final class MemoryGauge {
     /// Between two looks, in milliseconds.
     static let periodMilliseconds: Int32 = 250
-    /// The exit code after SIGKILL, of the step's process or of a shell's last command.
-    private static let killedCode: Int32 = 137
     /// The peak of a group at its limit stays below it by the charge that was refused: at most a huge page or two.
     private static let limitSlackBytes: Int64 = 4 << 20
 
@@ -16,7 +14,8 @@ final class MemoryGauge {
     private let isNested: Bool
     private let limitBytes: Int64?
     private let content: (String) -> String?
-    private var lookedAt = ContinuousClock.now
+    /// Bytes that the step held at the last look and that the kernel cannot reclaim.
+    private(set) var heldBytes: Int64 = 0
     private var heldMax: Int64 = 0
     private var filesMax: Int64 = 0
     /// Processes of the step that the kernel killed; nil while no group has told.
@@ -40,32 +39,26 @@ final class MemoryGauge {
         if (isNested && !isUnified) || countedKills == nil { machineKills = killsOfMachine }
     }
 
-    /// Looks if the last look is a period ago.
-    func lookIfDue() {
-        guard lookedAt.duration(to: .now) >= .milliseconds(Self.periodMilliseconds) else { return }
-        look()
-    }
-
     /// Notes how much the step holds now.
     func look() {
-        lookedAt = .now
         let counts = numbers("\(directory)/memory.stat")
         let (own, files, shared) = isUnified ? ("anon", "file", "shmem") : ("total_rss", "total_cache", "total_shmem")
         // Files in memory, as in /dev/shm, count among the files, and cannot be taken back.
         let inMemory = counts[shared] ?? 0
-        heldMax = max(heldMax, (counts[own] ?? 0) + inMemory)
+        heldBytes = (counts[own] ?? 0) + inMemory
+        heldMax = max(heldMax, heldBytes)
         filesMax = max(filesMax, (counts[files] ?? 0) - inMemory)
         kills = countedKills ?? kills
     }
 
-    /// Sums up, once the step has ended with `code` and before its group is removed.
+    /// Looks and sums up, before the group is removed; `code` is the step's exit code, and 0 while it runs.
     func finish(code: Int32) -> MemoryUse {
         look()
         let file = directory + (isUnified ? "/memory.peak" : "/memory.max_usage_in_bytes")
         // Version 2 has the file from Linux 5.19 on.
         let peak = content(file)?.split(separator: "\n").first.flatMap { Int64($0) } ?? 0
         var use = MemoryUse(peakBytes: max(heldMax, peak - filesMax))
-        let isSuspect = code == Self.killedCode && machineKills.map { killsOfMachine ?? 0 > $0 } ?? false
+        let isSuspect = code == ResourceMonitor.killedCode && machineKills.map { killsOfMachine ?? 0 > $0 } ?? false
         if kills ?? 0 > 0 || isSuspect { use.kill = wasAtOwnLimit(peak: peak) ? .ownLimit : .shortage }
         return use
     }

@@ -1,7 +1,8 @@
 internal import Files
 internal import LLB
+internal import Ports
 
-/// The control groups in which steps are measured.
+/// The control groups in which steps are measured and limited.
 extension StepExecutor {
     /// The control group around this node's steps, and whether it is one of version 2.
     package var controlGroup: (path: String, isUnified: Bool) {
@@ -21,14 +22,50 @@ extension StepExecutor {
         !canPlace(request, runtime) && StepPlace.make(groups, devices: nil) != nil
     }
 
-    /// Gives the groups of a step their weight, and begins to follow its memory.
-    func gauge(_ request: Request, _ groups: ControlGroups, isNested: Bool) -> MemoryGauge {
-        let isUnified = ControlGroups.isUnified
-        groups.weigh(request.share.processorWeight, shares: request.resources?.cpuShares ?? 0, isUnified: isUnified) {
-            StepPlace.write([$0], to: $1)
+    /// Sets the CPU weight and the limits of a container's cgroups before it starts, and returns what to monitor.
+    ///
+    /// `StepTidying` undoes it.
+    func limit(
+        _ request: Request, _ mounts: StepMounts, _ tidying: inout StepTidying, timeout: Duration
+    ) -> ResourceMonitor.Subject {
+        let groups = tidying.groups
+        groups.weigh(
+            request.share.processorWeight, shares: request.resources?.cpuShares ?? 0, isUnified: ControlGroups.isUnified
+        ) { StepPlace.write([$0], to: $1) }
+        let ownMemoryBytes = request.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
+        cgroups.add(groups, hasOwnMemoryLimit: ownMemoryBytes != nil)
+        tidying.cgroups = cgroups
+        let cacheMounts = Set(request.mounts.filter { $0.mountType == .cache && !$0.readonly }.map(\.dest))
+        let disk = request.context.diskLimit.map { limit in
+            DiskUsageMeter(
+                limit, root: configuration.root, upperDirectories: mounts.upperDirectories,
+                cacheDirectories: mounts.mounts.filter { cacheMounts.contains($0.destination) }.map(\.source),
+                groups: groups)
         }
-        return MemoryGauge(
-            groups, isUnified: isUnified, isNested: isNested,
-            limitBytes: request.resources.flatMap { $0.memory > 0 ? $0.memory : nil }, content: ControlGroups.contentOf)
+        return ResourceMonitor.Subject(
+            groups: groups, cgroups: cgroups, isNested: tidying.isNested, ownMemoryBytes: ownMemoryBytes,
+            endsAtOOMKill: request.op.security != .insecure, timeout: timeout, disk: disk)
     }
+
+    /// Reports the memory that a step used, after its container has exited.
+    ///
+    /// - Throws: `OperationError.limitExceeded`. What the step wrote is then discarded, even for a debugger.
+    func checkLimits(
+        _ request: Request, _ container: ContainerRun, _ monitor: ResourceMonitor, code: Int32
+    ) throws(OperationError) {
+        let hasFailed = !request.op.meta.accepts(exitCode: code)
+        monitor.finish(code: code, hasFailed: hasFailed)
+        request.share.measured(monitor.memory)
+        // The kernel may have killed the runtime instead of the container.
+        if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
+        guard let violation = monitor.violation else { return }
+        monitor.cleanUpCacheMounts()
+        throw .limitExceeded(
+            violation, arguments: request.op.meta.args, code: hasFailed ? code : ResourceMonitor.killedCode)
+    }
+}
+
+extension Pb_Meta {
+    /// Whether a process that exits with this code has succeeded.
+    func accepts(exitCode: Int32) -> Bool { validExitCodes.isEmpty ? exitCode == 0 : validExitCodes.contains(exitCode) }
 }

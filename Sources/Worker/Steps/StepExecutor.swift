@@ -21,6 +21,7 @@ package final class StepExecutor: Sendable {
     let runDirectory: RunDirectory
     let caches: CacheMounts
     let networks: StepNetworks
+    let cgroups: StepCgroups
     private let steps = Mutex(0)
     private let sealed = SealedRuntime()
 
@@ -29,6 +30,7 @@ package final class StepExecutor: Sendable {
         self.configuration = configuration
         self.snapshots = snapshots
         HiddenMounts.coverWithoutRoot()
+        cgroups = StepCgroups(configuration)
         caches = try CacheMounts(root: "\(configuration.root)/cache-mounts")
         runDirectory = try RunDirectory(path: "\(configuration.root)/run")
         networks = try StepNetworks(
@@ -234,11 +236,11 @@ package final class StepExecutor: Sendable {
         let container = try write(
             specification, bundle: bundle, id: id, runtime: runtime, groups: groups, place: place.wait())
         var log = StepLog(request.context.log)
-        let gauge = gauge(request, groups, isNested: tidying.isNested)
+        let monitor = ResourceMonitor(limit(request, mounts, &tidying, timeout: configuration.limits.timeout))
         let outcome = try container.run(
-            log: &log, gauge: gauge, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
+            log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
         log.finish()
-        if case .exited(let code) = outcome { request.share.measured(gauge.finish(code: code)) }
+        if case .exited(let code) = outcome { try checkLimits(request, container, monitor, code: code) }
         // While the result is stored.
         tidying.begin()
         switch outcome {
@@ -246,8 +248,7 @@ package final class StepExecutor: Sendable {
         case .needsRoot(let reason): throw OperationError.needsRoot(reason)
         case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
         case .exited(let code):
-            let isValid = meta.validExitCodes.isEmpty ? code == 0 : meta.validExitCodes.contains(code)
-            guard isValid else {
+            guard meta.accepts(exitCode: code) else {
                 if let excuse = networks.excuse(connection) { request.context.log(2, Array(excuse.utf8)) }
                 request.context.leaveBehind?(mounts.leftBehind(by: request.op.mounts), nil)
                 throw failure(meta.args, code)

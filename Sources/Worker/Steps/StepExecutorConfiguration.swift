@@ -16,6 +16,10 @@ package struct StepExecutorConfiguration: Sendable {
     package var forbidsNewPrivileges: Bool
     package var network: StepNetworkSettings
     package var devices: DeviceSettings
+    /// Limits of memory, processes and time.
+    package var limits = StepLimits()
+    /// Receives a warning for the node's log when a limit cannot be set.
+    package var warn: @Sendable (String) -> Void = { _ in }
 
     package init(
         root: String, runtimePath: String? = nil, controlGroupParent: String? = nil, forbidsNewPrivileges: Bool = false,

@@ -109,6 +109,9 @@ final class StepMounts {
         return (tree, "/" + components.dropFirst(owner.destination.count).joined(separator: "/"))
     }
 
+    /// The directories that receive what the step writes to its root and its bind mounts.
+    var upperDirectories: [String] { works.map(\.upperPath) }
+
     /// The files of the mount at a destination; nil where it has none on this machine's file systems.
     func tree(at destination: String) -> RootedTree? {
         let components = Self.components(destination)

@@ -26,7 +26,7 @@ struct StepPlace {
     private static func unified(_ groups: ControlGroups, _ rules: [DeviceRule]?) -> StepPlace? {
         let path = ControlGroups.root + groups.path
         guard makeDirectories(path, below: ControlGroups.root, each: { _ in true }) else { return nil }
-        if access(path + "/memory.events", F_OK) != 0 || access(path + "/cpu.weight", F_OK) != 0 {
+        if ["/memory.events", "/cpu.weight", "/pids.max"].contains(where: { access(path + $0, F_OK) != 0 }) {
             groups.enableControllers { write([$0], to: $1) }
         }
         let number = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)

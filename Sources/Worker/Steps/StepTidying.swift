@@ -11,6 +11,8 @@ struct StepTidying {
     var network: StepNetworks.Loan?
     /// Whether `groups` were made around those of the runtime.
     var isNested = false
+    /// Set once the step counts against the node's limits.
+    var cgroups: StepCgroups?
     private var isDone: BlockingThread.Pending<Void>?
 
     init(runDirectory: RunDirectory, bundle: String, groups: ControlGroups) {
@@ -21,6 +23,7 @@ struct StepTidying {
 
     mutating func begin() {
         let (runDirectory, bundle, groups, place, network) = (runDirectory, bundle, groups, place, network)
+        cgroups?.remove(groups)
         isDone = BlockingThread.begin { [isNested] in
             if place?.wait() != nil || isNested { groups.leave() }
             runDirectory.removeBundle(bundle)

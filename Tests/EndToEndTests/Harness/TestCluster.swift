@@ -18,7 +18,7 @@ final class TestCluster: Sendable {
     /// With `namespaces` each is in a network namespace of its own; `network` is one that has been made for them.
     static func start(
         _ names: [String], in workspace: Workspace, namespaces: Bool = false, network: NamespaceNetwork? = nil,
-        slots: Int = 2, more: [String] = [], environment: [String: String] = [:]
+        slots: Int = 2, launcher: [String] = [], more: [String] = [], environment: [String: String] = [:]
     ) async throws -> TestCluster {
         let base = try await BaseImage.make(in: workspace)
         let key = try await writeKey(in: workspace)
@@ -30,7 +30,8 @@ final class TestCluster: Sendable {
             if let network { bind = try network.address(of: name) + ":7946" } else { bind = "127.0.0.1:0" }
             let node = try TestNode(
                 name, in: workspace, bind: bind, join: seeds.map { [$0] } ?? [], keyFile: key,
-                namespace: network?.namespace(of: name), slots: slots, more: more, environment: environment)
+                namespace: network?.namespace(of: name), slots: slots, launcher: launcher, more: more,
+                environment: environment)
             try await node.start()
             nodes.append(node)
         }

@@ -25,6 +25,7 @@ extension BuildRun {
     ) async throws -> Outcome {
         let reference = randomID()
         let hasMoved = Mutex(false)
+        let failover = FailoverState()
         var turns = addresses
         do {
             while true {
@@ -33,7 +34,10 @@ extension BuildRun {
                         var run = BuildRun(request, on: connection, reference: reference)
                         run.traits = ["keeps-reference"]
                         if count > 1 { run.traits.append("has-other-nodes") }
-                        if hasMoved.withLock({ exchange(&$0, with: true) }) { run.traits.append("has-moved") }
+                        if hasMoved.withLock({ exchange(&$0, with: true) }) {
+                            run.traits += ["has-moved"] + failover.traits
+                        }
+                        run.failover = failover
                         if request.detachment != nil { run.traits.append("detached") }
                         let handover = Handover(reference: reference, home: connection, given: addresses, tls: tls)
                         do {

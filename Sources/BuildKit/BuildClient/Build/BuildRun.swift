@@ -31,6 +31,8 @@ package struct BuildRun: Sendable {
     package let reference: String
     /// Tells the node how the build may outlive it.
     var traits: [String] = []
+    /// Nil for a build that does not fail over.
+    var failover: FailoverState?
 
     package init(_ request: BuildRequest, on connection: NodeConnection, reference: String = randomID()) {
         self.request = request
@@ -84,7 +86,10 @@ package struct BuildRun: Sendable {
         message.ref = reference
         try await withoutActuallyEscaping(report) { report in
             try await connection.control.status(message, options: NodeConnection.options) { response in
-                for try await update in response.messages { await report(ProgressUpdate(update)) }
+                for try await update in response.messages {
+                    failover?.note(update)
+                    await report(ProgressUpdate(update))
+                }
             }
         }
     }

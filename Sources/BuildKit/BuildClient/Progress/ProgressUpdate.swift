@@ -103,7 +103,7 @@ package struct ProgressUpdate: Sendable, Hashable {
             vertex.error = source.error
             return vertex
         }
-        statuses = response.statuses.map { source in
+        statuses = response.statuses.filter { $0.name != FailoverState.attemptStatusName }.map { source in
             var status = Status(id: source.id, vertex: source.vertex)
             status.name = source.name
             status.current = source.current

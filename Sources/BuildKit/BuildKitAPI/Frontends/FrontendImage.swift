@@ -138,7 +138,7 @@ struct FrontendImage: Sendable {
         let reason: String
         switch end {
         case .exited(let code): reason = "exit code: \(code)"
-        case .notStarted(let text): reason = text
+        case .notStarted(let text), .killed(let text): reason = text
         case .released: throw CancellationError()
         }
         guard let outcome = own.returnedOutcome else {

@@ -141,7 +141,7 @@ struct ProcessStream: Sendable {
                 $0.code = UInt32(bitPattern: code)
                 $0.error = BuildFailure.status(of: BuildError("exit code: \(code)", exitCode: code))
             }
-        case .notStarted(let reason): failure(BuildError(reason))
+        case .notStarted(let reason), .killed(let reason): failure(BuildError(reason))
         case .released: failure(CancellationError())
         }
     }

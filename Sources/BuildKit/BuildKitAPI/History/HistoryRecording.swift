@@ -166,6 +166,7 @@ final class HistoryRecording: Sendable {
         let log = try history.newBlob()
         var (counts, trace, open, batch) = (StepCounts(), BuildTrace(), OpenVertices(), [BuildEvent]())
         for await event in build.events() {
+            if case .status(let status) = event, status.name == StepAttempt.statusName { continue }
             counts.note(event)
             trace.note(event)
             open.note(event)

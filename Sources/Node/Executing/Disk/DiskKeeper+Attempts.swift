@@ -24,9 +24,10 @@ extension DiskKeeper {
                 attempts += 1
                 guard attempts < Self.attemptsMax, await isForWantOfRoom(error) else { throw error }
                 let isLast = attempts + 1 == Self.attemptsMax
+                let isForStep = error is OperationError
                 let hasMore = try await WaitNotice.during(
                     "making room on the node's disk, which was full; then it begins anew", progress
-                ) { _ in await makeMoreRoom(isLast: isLast) }
+                ) { _ in await makeMoreRoom(isLast: isLast, isForStep: isForStep) }
                 guard hasMore, !Task.isCancelled else { throw error }
             }
         }
@@ -35,6 +36,7 @@ extension DiskKeeper {
     /// Whether work failed for want of room, by its error or by what is left on the disk.
     package func isForWantOfRoom(_ error: any Error) -> Bool {
         guard !(error is CancellationError || error is WaitingSteps.GivenBack) else { return false }
+        if case OperationError.limitExceeded = error { return false }
         return Self.isDiskFull(error) || freeBytes.map { $0 < Self.fullBytes } ?? false
     }
 

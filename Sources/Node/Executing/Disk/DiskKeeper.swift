@@ -19,6 +19,8 @@ package actor DiskKeeper {
         /// What came into use since the report stays, and what other nodes have promised if that is too long ago; each thing
         /// that is gone is told.
         var remove: Removal
+        /// The bytes of the node's layers; reads nothing from the disk.
+        var layerBytes: @Sendable () -> Int64
 
         package typealias Listener = @Sendable (CacheUsage) async throws -> Void
         /// Nothing counts on another node's copy without an instant for the end of its promise.
@@ -28,11 +30,13 @@ package actor DiskKeeper {
         /// Neither may block: whoever asks for room waits for this actor.
         package init(
             report: @escaping @Sendable () async throws -> DiskUsageReport,
-            promised: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal
+            promised: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal,
+            layerBytes: @escaping @Sendable () -> Int64 = { 0 }
         ) {
             self.report = report
             self.promised = promised
             self.remove = remove
+            self.layerBytes = layerBytes
         }
     }
 
@@ -75,6 +79,8 @@ package actor DiskKeeper {
     private var waiting: [UInt64: CheckedContinuation<Void, Never>] = [:]
     private var lastTicket: UInt64 = 0
     private var warned: Int64?
+    /// The size of each cache mount when no step last used it.
+    private var idleMountBytes: [String: Int64] = [:]
 
     /// Does nothing before `start`; `path` is what messages call the disk that `disk` measures.
     init(
@@ -113,6 +119,12 @@ package actor DiskKeeper {
     /// What the disk has free now; nil when it cannot be asked.
     var freeBytes: Int64? { disk()?.free }
 
+    /// How much a step that starts now may write; nil for no limit.
+    package var stepLimit: StepDiskLimit? {
+        guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
+        return limits.stepLimit(on: total, share: min(total, (gauge.total(whenFree: free) ?? 0) + free))
+    }
+
     /// Returns once there is room for work that writes `bytes`, or as much of it as can be made.
     ///
     /// Nearly always at once: only a disk near its limits is looked at closely. Nothing goes for what no disk of this size
@@ -139,12 +151,13 @@ package actor DiskKeeper {
 
     /// Makes much more room than there is, for work that found the disk full; all that can be made if it `isLast`.
     ///
-    /// False when there is hardly more then. What the work wrote has to be gone.
-    package func makeMoreRoom(isLast: Bool) async -> Bool {
+    /// False when there is hardly more then. What the work wrote has to be gone. A step never gets more than its limit.
+    package func makeMoreRoom(isLast: Bool, isForStep: Bool) async -> Bool {
         guard account != nil, let before = disk() else { return false }
         // Work that has written more than the whole cache would fill its place as well, and cost all who need it.
         guard before.free < gauge.total(whenFree: before.free) ?? .max else { return false }
-        let bytes = isLast ? before.total : min(before.total, Self.growth * max(before.free, Self.gainMin))
+        let most = min(before.total, isForStep ? stepLimit?.bytes ?? .max : .max)
+        let bytes = isLast ? most : min(most, Self.growth * max(before.free, Self.gainMin))
         _ = try? await withTimeLimit(Self.urgentPatience) {
             // One that is under way has begun for less.
             await self.collectionEnd()
@@ -155,7 +168,8 @@ package actor DiskKeeper {
 
     /// Whether something would have to go before `bytes` are written.
     func lacksRoom(for bytes: Int64) -> Bool {
-        guard account != nil, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
+        guard let account, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
+        gauge.note(layerBytes: account.layerBytes())
         let ceiling = limits.ceiling(on: total, share: gauge.total(whenFree: free).map { $0 + free } ?? total)
         return gauge.needsCollection(for: bytes, free: free, below: ceiling, now: Self.now)
     }
@@ -215,11 +229,15 @@ package actor DiskKeeper {
     private func makeRoom(_ wish: Wish, _ account: Account) async throws -> Bool {
         var (things, freed, hasRoom) = (0, Int64(0), true)
         for _ in 0..<Self.roundsMax {
-            let report = try await account.report()
+            gauge.note(layerBytes: account.layerBytes())
+            gauge.beginAccount()
+            let report = withoutRunningWrites(try await account.report())
             // Before the first question: each promise holds for longer.
             let promisedUntil = ContinuousClock.now + Self.promiseTime
             let (plan, canMake) = try await Self.plan(limits, report, wish, account)
+            gauge.note(layerBytes: account.layerBytes())
             if !plan.removals.isEmpty { try await account.remove(plan.removals, promisedUntil) { _ in } }
+            gauge.note(layerBytes: account.layerBytes())
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
             gauge.note(total: total, free: free)
@@ -236,6 +254,20 @@ package actor DiskKeeper {
         }
         if !hasRoom { warn() }
         return hasRoom
+    }
+
+    /// Counts cache mounts that are in use at their earlier size.
+    ///
+    /// Like other writes of a running step, their growth reduces the free space but is not yet cache. Otherwise a step that
+    /// writes without end would evict everything else for `--cache-max`.
+    private func withoutRunningWrites(_ report: DiskUsageReport) -> DiskUsageReport {
+        var (report, sizes) = (report, [String: Int64]())
+        for (index, record) in report.records.enumerated() where record.kind == "exec.cachemount" {
+            if record.isInUse { report.records[index].size = min(record.size, idleMountBytes[record.id] ?? 0) }
+            sizes[record.id] = report.records[index].size
+        }
+        idleMountBytes = sizes
+        return report
     }
 
     /// Elsewhere: a plan for all that a large node keeps takes a while.

@@ -144,6 +144,9 @@ package nonisolated struct Peerbuild_Peer_V1_HaveRequest: Sendable {
 
   package var keys: [Data] = []
 
+  /// As in `LeaseRequest`, for the layers of the records in the answer.
+  package var leaseOwner: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1069,6 +1072,12 @@ package nonisolated struct Peerbuild_Peer_V1_LeaseRequest: Sendable {
 
   package var layers: [Data] = []
 
+  /// Who may release the leases before they expire, usually a build's reference; empty for nobody.
+  package var owner: String = String()
+
+  /// Owners whose earlier leases end at the same time.
+  package var releasedOwners: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1769,7 +1778,7 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
 
 nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{4}1lease_owner\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1778,6 +1787,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.keys) }()
+      case 50: try { try decoder.decodeSingularStringField(value: &self.leaseOwner) }()
       default: break
       }
     }
@@ -1787,11 +1797,15 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
     if !self.keys.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.keys, fieldNumber: 1)
     }
+    if !self.leaseOwner.isEmpty {
+      try visitor.visitSingularStringField(value: self.leaseOwner, fieldNumber: 50)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_HaveRequest, rhs: Peerbuild_Peer_V1_HaveRequest) -> Bool {
     if lhs.keys != rhs.keys {return false}
+    if lhs.leaseOwner != rhs.leaseOwner {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3401,7 +3415,7 @@ nonisolated extension Peerbuild_Peer_V1_ContentResponse: SwiftProtobuf.Message, 
 
 nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".LeaseRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{2}1owner\0\u{3}released_owners\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3410,6 +3424,8 @@ nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, Swi
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.layers) }()
+      case 50: try { try decoder.decodeSingularStringField(value: &self.owner) }()
+      case 51: try { try decoder.decodeRepeatedStringField(value: &self.releasedOwners) }()
       default: break
       }
     }
@@ -3419,11 +3435,19 @@ nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, Swi
     if !self.layers.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.layers, fieldNumber: 1)
     }
+    if !self.owner.isEmpty {
+      try visitor.visitSingularStringField(value: self.owner, fieldNumber: 50)
+    }
+    if !self.releasedOwners.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.releasedOwners, fieldNumber: 51)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_LeaseRequest, rhs: Peerbuild_Peer_V1_LeaseRequest) -> Bool {
     if lhs.layers != rhs.layers {return false}
+    if lhs.owner != rhs.owner {return false}
+    if lhs.releasedOwners != rhs.releasedOwners {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -1,0 +1,180 @@
+internal import Files
+internal import Glibc
+internal import Ports
+
+/// Measures what a running container has written to the node's disk.
+///
+/// That is the upper directories of its overlays, the files of its cache mounts that changed since it started, and deleted
+/// files that it holds open. A scan of those is expensive, so it runs only when the file system has lost enough free space for
+/// the container to be over its limit, and periodically, because files that others delete can hide a loss.
+struct DiskUsageMeter: Sendable {
+    /// Every file counts at least this much, so that empty files count too.
+    static let entryBytes: Int64 = 4_096
+    /// The free space is read often enough to catch a writer of this speed near its limit.
+    private static let bytesPerMillisecond: Int64 = 2_000_000
+    private static let intervalMilliseconds: ClosedRange<Int64> = 10...250
+    private static let scanPeriod = Duration.seconds(10)
+    /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
+    private static let pauseFactor = (minimum: 4, periodic: 50)
+    /// A disk with less free space is full.
+    private static let fullBytes: Int64 = 16 << 20
+    /// Bounds the descriptors that a scan holds.
+    private static let depthMax = 512
+
+    private let limit: StepDiskLimit
+    private let root: String
+    private let upperDirectories: [String]
+    private let cacheDirectories: [String]
+    private let groups: ControlGroups
+    private let started: (seconds: Int, nanoseconds: Int)
+    private var freeBytes: Int64
+    /// The result of the last scan, plus every loss of free space since.
+    private var estimate: Int64 = 0
+    private var lastScan = (end: SuspendingClock.now, duration: Duration.zero)
+    /// The most that the container's processes were seen to have written anywhere; nil while the kernel has not told.
+    private var processBytes: Int64?
+
+    /// Starts to measure; `root` is a path on the node's disk.
+    init(
+        _ limit: StepDiskLimit, root: String, upperDirectories: [String], cacheDirectories: [String],
+        groups: ControlGroups
+    ) {
+        self.limit = limit
+        self.root = root
+        self.upperDirectories = upperDirectories
+        self.cacheDirectories = cacheDirectories
+        self.groups = groups
+        // The clock of file times.
+        var now = timespec()
+        clock_gettime(CLOCK_REALTIME_COARSE, &now)
+        started = (now.tv_sec, now.tv_nsec)
+        freeBytes = Self.space(at: root)?.free ?? 0
+    }
+
+    /// The time until `exceededLimit` should be called again.
+    var interval: Duration {
+        let range = Self.intervalMilliseconds
+        return .milliseconds(
+            min(range.upperBound, max(range.lowerBound, (limit.bytes - estimate) / Self.bytesPerMillisecond)))
+    }
+
+    /// The limit, if the running container is over it.
+    mutating func exceededLimit() -> StepDiskLimit? {
+        updateEstimate()
+        let pause =
+            estimate > limit.bytes
+            ? lastScan.duration * Self.pauseFactor.minimum
+            : max(Self.scanPeriod, lastScan.duration * Self.pauseFactor.periodic)
+        guard lastScan.end.duration(to: .now) >= pause else { return nil }
+        return scan() > limit.bytes ? limit : nil
+    }
+
+    /// The limit, if the container was over it when it exited.
+    mutating func exceededLimitAtExit() -> StepDiskLimit? {
+        updateEstimate()
+        // It may have filled the disk since its processes were last seen.
+        if freeBytes < Self.fullBytes { processBytes = nil }
+        return estimate > limit.bytes && scan() > limit.bytes ? limit : nil
+    }
+
+    /// Deletes the largest files that changed in the cache mounts, until the rest of them is a tenth of the limit.
+    ///
+    /// Files of a failed step normally stay. These would evict the rest of the cache, here and at nodes that fetch the mount.
+    func evictFromCacheMounts() {
+        // Index n has the bytes of the files whose size has n binary digits.
+        var sizeClasses = [Int64](repeating: 0, count: Int64.bitWidth)
+        func sizeClass(_ status: stat) -> Int { Int64.bitWidth - Self.bytes(of: status).leadingZeroBitCount }
+        walkChangedCacheFiles { _, _, status in sizeClasses[sizeClass(status)] += Self.bytes(of: status) }
+        var kept: Int64 = 0
+        let smallestEvicted = sizeClasses.firstIndex { bytes in
+            kept += bytes
+            return kept > limit.bytes / 10
+        }
+        guard let smallestEvicted else { return }
+        walkChangedCacheFiles { directory, name, status in
+            if sizeClass(status) >= smallestEvicted { unlinkat(directory.number, name, 0) }
+        }
+    }
+
+    private mutating func updateEstimate() {
+        guard let free = Self.space(at: root)?.free else { return }
+        estimate += max(0, freeBytes - free)
+        freeBytes = free
+    }
+
+    private mutating func scan() -> Int64 {
+        let start = SuspendingClock.now
+        let processes = groups.processes
+        var seen: Set<ino_t> = []
+        func count(_ status: stat) -> Int64 {
+            status.st_nlink == 1 || seen.insert(status.st_ino).inserted ? Self.bytes(of: status) : 0
+        }
+        var (own, cached) = (Int64(0), Int64(0))
+        for directory in upperDirectories { Self.walk(directory) { _, _, status in own += count(status) } }
+        for status in deletedFiles(of: processes) { own += count(status) }
+        walkChangedCacheFiles { _, _, status in cached += count(status) }
+        // Other steps write to shared mounts too, and a change of metadata makes a whole file look new.
+        let written = cacheDirectories.isEmpty ? [] : processes.compactMap(Self.bytesWritten)
+        if !written.isEmpty { processBytes = max(processBytes ?? 0, written.reduce(0, +)) }
+        estimate = own + min(cached, processBytes ?? .max)
+        lastScan = (.now, start.duration(to: .now))
+        return estimate
+    }
+
+    private func walkChangedCacheFiles(_ visit: (FileDescriptor, [CChar], stat) -> Void) {
+        for directory in Set(cacheDirectories) {
+            Self.walk(directory) { parent, name, status in
+                if (status.st_ctim.tv_sec, status.st_ctim.tv_nsec) >= started { visit(parent, name, status) }
+            }
+        }
+    }
+
+    /// Files on the node's disk that have no name and that one of the processes holds open.
+    private func deletedFiles(of processes: Set<pid_t>) -> [stat] {
+        let total = Self.space(at: root)?.total
+        return processes.flatMap { pid in
+            (DirectoryListing.names("/proc/\(pid)/fd") ?? []).compactMap { number -> stat? in
+                let path = "/proc/\(pid)/fd/\(number)"
+                var status = stat()
+                guard stat(path, &status) == 0, status.st_mode & S_IFMT == S_IFREG, status.st_nlink == 0 else {
+                    return nil
+                }
+                // An overlay has a device number of its own, but reports the size of its upper file system.
+                return Self.space(at: path)?.total == total ? status : nil
+            }
+        }
+    }
+
+    /// What a process and its finished children have written, by system calls or through mappings (proc_pid_io(5)).
+    private static func bytesWritten(by pid: pid_t) -> Int64? {
+        ControlGroups.contentOf("/proc/\(pid)/io")?.split(separator: "\n")
+            .filter { $0.hasPrefix("wchar:") || $0.hasPrefix("write_bytes:") }
+            .compactMap { $0.split(separator: " ").last.flatMap { Int64($0) } }.max()
+    }
+
+    /// Visits every entry below `path` by descriptor, so that a step cannot redirect the walk with a symbolic link.
+    private static func walk(_ path: String, _ visit: (FileDescriptor, [CChar], stat) -> Void) {
+        guard let top = try? FileDescriptor.open(path, O_RDONLY | O_DIRECTORY) else { return }
+        var pending: [(parent: FileDescriptor, name: [CChar], depth: Int)] = [(top, Array(".".utf8CString), 0)]
+        while let (parent, name, depth) = pending.popLast() {
+            guard let directory = try? parent.open(beneath: name, O_RDONLY | O_DIRECTORY, shown: path) else { continue }
+            for bytes in (try? DirectoryListing.names(rewinding: directory, shown: path)) ?? [] {
+                let entry = bytes.map { CChar(bitPattern: $0) } + [0]
+                var status = stat()
+                guard fstatat(directory.number, entry, &status, AT_SYMLINK_NOFOLLOW) == 0 else { continue }
+                visit(directory, entry, status)
+                if status.st_mode & S_IFMT == S_IFDIR, depth < depthMax {
+                    pending.append((directory, entry, depth + 1))
+                }
+            }
+        }
+    }
+
+    private static func bytes(of status: stat) -> Int64 { max(entryBytes, Int64(status.st_blocks) * 512) }
+
+    private static func space(at path: String) -> (free: Int64, total: UInt64)? {
+        var status = statvfs()
+        guard statvfs(path, &status) == 0 else { return nil }
+        return (Int64(clamping: UInt64(status.f_bavail) * UInt64(status.f_frsize)), UInt64(status.f_blocks))
+    }
+}

@@ -1,0 +1,32 @@
+package import Ports
+
+/// A limit of the node that a step or a container has exceeded.
+package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
+    /// The kernel killed one of its processes for lack of memory; `totalBytes` is the limit for all steps, if there is one.
+    case memory(totalBytes: Int64?)
+    /// It wrote more than the limit.
+    case disk(StepDiskLimit)
+    /// It failed after the kernel had refused it a new process or thread.
+    case pids(Int64)
+    /// It ran for longer than this.
+    case timeout(Duration)
+
+    /// The limit and the remedy.
+    package var description: String {
+        switch self {
+        case .memory(let bytes?):
+            "out of memory: the node allows \(bytes >> 20) MiB for all steps together; make the step use less, "
+                + "give the node more memory, or raise its --step-memory-total"
+        case .memory(nil): "out of memory: make the step use less, or give the node more memory"
+        case .disk(let limit):
+            "the step wrote more than the disk limit of \(limit.bytes >> 20) MiB; make it write less, "
+                + "or raise the node's --step-disk-limit"
+        case .pids(let count):
+            "the step could not create a process or thread, of which it may have \(count); make it start fewer, "
+                + "or raise the node's --step-pids-limit"
+        case .timeout(let limit):
+            "the step ran longer than the timeout of \(limit.components.seconds) s; "
+                + "if it does not hang, raise the node's --step-timeout"
+        }
+    }
+}

@@ -1,0 +1,97 @@
+internal import Ports
+
+/// Checks a running container against the node's limits. The thread that waits for the container drives it.
+final class ResourceMonitor {
+    /// What is monitored.
+    struct Subject: Sendable {
+        var groups: ControlGroups
+        var cgroups: StepCgroups
+        /// Whether the runtime creates a cgroup of its own below `groups`.
+        var isNested: Bool
+        /// The memory limit that the build has asked for.
+        var ownMemoryBytes: Int64?
+        /// False for a privileged container, which may cause OOM kills on purpose in cgroups of its own.
+        var endsAtOOMKill: Bool
+        /// Zero is no limit.
+        var timeout: Duration
+        var disk: DiskUsageMeter?
+    }
+
+    /// The exit code of a process that was killed.
+    static let killedCode: Int32 = 137
+    private static let memoryPeriod = Duration.milliseconds(MemoryGauge.periodMilliseconds)
+
+    /// The limit for which the container must be killed, or has failed.
+    private(set) var violation: LimitViolation?
+    /// The container's use of memory so far.
+    private(set) var memory = MemoryUse(peakBytes: 0)
+
+    private var subject: Subject
+    private let gauge: MemoryGauge
+    /// The time for which the machine is suspended does not count.
+    private let start = SuspendingClock.now
+    private var memoryDue: SuspendingClock.Instant
+    private var diskDue: SuspendingClock.Instant
+
+    init(_ subject: Subject) {
+        self.subject = subject
+        gauge = MemoryGauge(
+            subject.groups, isUnified: ControlGroups.isUnified, isNested: subject.isNested,
+            limitBytes: subject.ownMemoryBytes, content: ControlGroups.contentOf)
+        memoryDue = start + Self.memoryPeriod
+        diskDue = start + (subject.disk?.interval ?? Self.memoryPeriod)
+    }
+
+    /// The longest time that the caller may wait before it calls `check`.
+    var waitMilliseconds: Int32 {
+        Int32(max(0, SuspendingClock.now.duration(to: min(memoryDue, diskDue)) / .milliseconds(1))) + 1
+    }
+
+    /// Makes the measurements that are due; returns whether the container must be killed.
+    func check() -> Bool {
+        guard violation == nil else { return true }
+        let now = SuspendingClock.now
+        if now >= memoryDue {
+            memoryDue = now + Self.memoryPeriod
+            checkMemory(code: 0)
+            subject.cgroups.update(
+                subject.groups, heldBytes: gauge.heldBytes, hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
+        }
+        if now >= diskDue {
+            if violation == nil, let limit = subject.disk?.exceededLimit() { violation = .disk(limit) }
+            diskDue = .now + (subject.disk?.interval ?? Self.memoryPeriod)
+        }
+        if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
+            violation = .timeout(subject.timeout)
+        }
+        return violation != nil
+    }
+
+    /// Makes the last measurements after the container has exited by itself, while its cgroup exists.
+    func finish(code: Int32, hasFailed: Bool) {
+        guard violation == nil else { return }
+        if hasFailed { subject.endsAtOOMKill = true }
+        checkMemory(code: code)
+        if violation == nil, let limit = subject.disk?.exceededLimitAtExit() { violation = .disk(limit) }
+        if violation == nil, hasFailed, let limit = exhaustedPids { violation = .pids(limit) }
+    }
+
+    /// Frees what a container that exceeded the disk limit wrote to cache mounts; its processes must have ended.
+    func cleanUpCacheMounts() {
+        if case .disk? = violation { subject.disk?.evictFromCacheMounts() }
+    }
+
+    private func checkMemory(code: Int32) {
+        memory = gauge.finish(code: code)
+        // A shell may ignore the death of a child, and the step would then succeed with part of its work missing.
+        if memory.kill == .shortage, subject.endsAtOOMKill {
+            violation = .memory(totalBytes: subject.cgroups.limits.totalMemoryBytes)
+        }
+    }
+
+    /// The pids limit, if the kernel has refused the container a process.
+    private var exhaustedPids: Int64? {
+        let events = ControlGroups.contentOf(subject.groups.file("pids.events", of: "pids"))
+        return events.map { !$0.hasPrefix("max 0\n") } == true ? subject.cgroups.limits.pids : nil
+    }
+}
