@@ -2,6 +2,7 @@ import CacheMap
 import ClusterModel
 import OCI
 import Ports
+import Solver
 import Synchronization
 import Testing
 
@@ -34,7 +35,7 @@ struct StepCrashesTests {
         final class Client: Sendable { let counted = Mutex<Set<String>>([]) }
         let client = Client()
         let crashes = StepCrashes(coordinator: node(1)) { attempt, counts in
-            client.counted.withLock { if counts { $0.insert(attempt.text) } else { $0.remove(attempt.text) } }
+            client.counted.withLock { $0 = counts ? $0.union([attempt.text]) : $0.subtracting([attempt.text]) }
         }
         func carried() -> [String] {
             ClientTraits(words: client.counted.withLock { $0.map { "crash=" + $0 } }).crashes.map(\.nodeName).sorted()

@@ -63,7 +63,8 @@ internal import Testing
     func `a step that ignores the OOM kill of a child fails`(resources: Pb_LinuxResources?) async throws {
         try await StepFixture.with(limits: made(StepLimits()) { $0.totalMemoryBytes = 32 << 20 }) { fixture in
             let script = "busybox dd if=/dev/zero of=/dev/null bs=100M count=1; sleep 1000"
-            #expect(try await Self.violation(script, fixture, resources: resources) == .memory(totalBytes: 32 << 20))
+            let violation = try await Self.violation(script, fixture, resources: resources)
+            #expect(violation == .memory(totalBytes: 32 << 20))
         }
     }
 

@@ -122,6 +122,8 @@ spec:
             periodSeconds: 30
             timeoutSeconds: 20
           resources:
+            limits:
+              memory: 8Gi
             requests:
               cpu: "4"
               memory: 8Gi

@@ -5,6 +5,8 @@ replicas: 3
 slots: 4
 resources:
   requests: {cpu: "4", memory: 8Gi}
+  # The node keeps its steps below this limit. Without it, a step that exhausts the machine gets the whole pod killed.
+  limits: {memory: 8Gi}
 storage: 100Gi
 # Empty is the cluster's default. It has to give ext4, xfs or btrfs, not NFS.
 storageClass: ""
