@@ -97,7 +97,8 @@ internal import Testing
     @Test(arguments: ["/large", "/large.tar.gz"])
     func `a file operation stops at the disk limit`(source: String) async throws {
         try await StepFixture.with { fixture in
-            let run = try await fixture.run("head -c 20000000 /dev/zero >/large; busybox tar czf /large.tar.gz /large")
+            let run = try await fixture.run(
+                "head -c 20000000 /dev/zero >/large; busybox tar cf - large | busybox gzip >/large.tar.gz")
             let input = try #require(run.results.first ?? nil)
             let action = made(Pb_FileAction()) { action in
                 action.input = -1

@@ -1,4 +1,6 @@
-/// The cgroup limits of a node's steps: the operator's, or defaults that leave room for the node. Nil is no limit.
+/// The cgroup limits of a node's steps: the operator's, or defaults that leave room for the node.
+///
+/// Nil is no limit.
 struct CgroupLimits: Hashable, Sendable {
     /// The node keeps a tenth of its memory, within these bounds, and never more than half.
     private static let reservedBytes: ClosedRange<Int64> = (512 << 20)...(4 << 30)

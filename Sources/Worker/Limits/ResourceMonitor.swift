@@ -1,6 +1,8 @@
 internal import Ports
 
-/// Checks a running container against the node's limits. The thread that waits for the container drives it.
+/// Checks a running container against the node's limits.
+///
+/// The thread that waits for the container drives it.
 final class ResourceMonitor {
     /// What is monitored.
     struct Subject: Sendable {

@@ -1,4 +1,6 @@
-/// The operator's limits for the steps of a node. The disk limit comes with each operation (`OperationContext`).
+/// The operator's limits for the steps of a node.
+///
+/// The disk limit comes with each operation (`OperationContext`).
 package struct StepLimits: Hashable, Sendable {
     /// Far longer than most builds take, so that it ends only steps that hang.
     package static let defaultTimeout = Duration.seconds(6 * 3_600)

@@ -122,7 +122,9 @@ package actor DiskKeeper {
     /// How much a step that starts now may write; nil for no limit.
     package var stepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
-        return limits.stepLimit(on: total, share: min(total, (gauge.total(whenFree: free) ?? 0) + free))
+        // The first account of a large store takes a while.
+        let cache = gauge.total(whenFree: free) ?? account?.layerBytes() ?? 0
+        return limits.stepLimit(on: total, share: min(total, cache + free))
     }
 
     /// Returns once there is room for work that writes `bytes`, or as much of it as can be made.
