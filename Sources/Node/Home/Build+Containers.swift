@@ -31,10 +31,10 @@ extension Build {
         let entitlements = request.entitlements.filter {
             !NodeCapabilities.entitlementNames.contains($0) || node.capabilities.entitlements.contains($0)
         }
-        let container = try await node.steps.openContainer(
-            wanted, trees: trees,
-            context: OperationContext(session: request.session, entitlements: entitlements)
-        ) { [containers] container in
+        var context = OperationContext(session: request.session, entitlements: entitlements)
+        context.diskLimit = await node.disk.stepLimit
+        let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
+            [containers] container in
             held.release()
             containers.remove(container)
         }

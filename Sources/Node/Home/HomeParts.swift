@@ -38,6 +38,7 @@ package struct HomeParts: Sendable {
     let steps: StepExecutor
     let capabilities: LocalCapabilities
     let placer: Placer
+    let disk: DiskKeeper
     let jobs: Jobs
     /// Makes the giver of copies for the build with a reference; nil if this node gives none.
     let resultCopies: @Sendable (String) -> HomeCopies?
@@ -63,7 +64,7 @@ package struct HomeParts: Sendable {
         self.provenanceFields = provenanceFields
         self.logger = logger
         self.jobs = jobs
-        steps = executing.executor.steps
+        (steps, disk) = (executing.executor.steps, executing.disk)
         capabilities = executing.executor.capabilities
         resultCopies = { copiesContexts ? HomeCopies(build: $0, stores: stores, executor: executing.executor) : nil }
 

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Executing
 internal import Ports
 internal import Provenance
@@ -27,5 +28,9 @@ extension SolverShell {
         var copies: HomeCopies?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
         var generation: Int64 = 0
+        /// The nodes that crashed while they ran its steps.
+        var crashes = StepCrashes()
+        /// The nodes on which its steps were placed.
+        var executors: Set<PeerID> = []
     }
 }

@@ -37,6 +37,7 @@ struct BuildOptions: ParsableArguments {
     @Option(help: "RUN steps of this build at once in the whole cluster.") var maxParallelism: String?
     @Option(name: .customLong("constraint"), help: "Run steps only on nodes with this label: KEY=VALUE or KEY!=VALUE.")
     var constraints: [String] = []
+    @Option(help: "Time after which the build fails, such as 30m; no limit by default.") var timeout: String?
     @Option(
         name: [.customShort("o"), .customLong("output")], help: "type=local|tar|oci|docker|image|registry|cacheonly,…")
     var outputs: [String] = []

@@ -146,6 +146,7 @@ struct BuildPlan {
         if !options.constraints.isEmpty {
             request.attributes["peerbuild.constraint"] = options.constraints.joined(separator: ",")
         }
+        request.attributes["peerbuild.timeout"] = options.timeout
     }
 
     private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {
