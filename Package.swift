@@ -127,7 +127,7 @@ let package = Package(
         target("Telemetry", in: "Sources/System", []),
         target("Wire", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
         target("GossipShell", in: "Sources/Node", ["ClusterModel", "Gossip", "Wire", logging]),
-        target("ContentStore", in: "Sources/Layers", ["CLinux", "Files", "OCI"]),
+        target("ContentStore", in: "Sources/Layers", ["CDeflate", "CLinux", "Files", "OCI", "Tasks"]),
         target("Archive", in: "Sources/Layers", ["CZlib", "CZstd", "OCI", "Transfer"]),
         target("Records", in: "Sources/Layers", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
         target(

@@ -36,6 +36,8 @@ package struct LoadRecord: Hashable, Sendable {
         package static let udpBlocked = Flags(rawValue: 4)
         /// It believes that the address which it advertises does not lead to it.
         package static let addressDoubtful = Flags(rawValue: 8)
+        /// It has recently found corrupt data in its store.
+        package static let corruptionFound = Flags(rawValue: 128)
         /// These the membership sets itself; what a caller puts there is ignored.
         static let own: Flags = [.draining, .stalled, .udpBlocked, .addressDoubtful]
         /// Three bits that hold a `NodeFault`.

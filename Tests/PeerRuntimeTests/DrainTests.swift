@@ -177,7 +177,7 @@ struct DrainTests {
         try FileManager.default.createDirectory(atPath: layer, withIntermediateDirectories: true)
         for (file, text, words) in [
             ("snapshots/format", "99\n", "use the newer peerbuild"), ("snapshots/format", "\0\0", "format is damaged"),
-            ("records.sqlite", String(repeating: "x", count: 4_096), "move it away"), ("identity", "x", "delete it"),
+            ("identity", "x", "delete it"),
         ] {
             let path = URL(fileURLWithPath: root + "/" + file)
             let good = try Data(contentsOf: path)

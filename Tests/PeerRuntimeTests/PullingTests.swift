@@ -32,7 +32,8 @@ struct PullingTests {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         return LayerFetcher(
             snapshots: node.parts.snapshots, blobs: node.parts.blobs, dialer: dialer, counters: RuntimeCounters(),
-            leases: LeaseRenewal(dialer: dialer, period: period, logger: logger), logger: logger)
+            leases: LeaseRenewal(dialer: dialer, period: period, logger: logger),
+            integrity: node.executing.integrity, logger: logger)
     }
 
     private func collect(_ layers: [Digest], at node: Node) async throws {

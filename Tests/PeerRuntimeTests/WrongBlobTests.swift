@@ -1,4 +1,5 @@
 import ClusterModel
+import ContentStore
 import Foundation
 import Gossip
 import Images
@@ -29,6 +30,9 @@ struct WrongBlobTests {
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked == [bench.first.selfID, bench.second.selfID])
             #expect(bench.share.standing.demotedPeers == [bench.first.selfID])
+            // The holder was told, and has deleted its copy.
+            #expect(!bench.first.parts.blobs.contains(blob.digest))
+            #expect(bench.first.executing.integrity.counts.found == [.blob: 1])
 
             let later = bench.blob(seed: 2)
             for node in [bench.first, bench.second] { try later.store(at: node) }
@@ -202,6 +206,7 @@ private final class BreakingDialer: PeerDialer {
     func name(of peer: PeerID) -> String { real.name(of: peer) }
 
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream {
+        guard service != .corruption else { return try await real.open(service, to: peer, priority: priority) }
         peers.withLock { $0.append(peer) }
         guard let content = contents.withLock({ $0[peer] }) else {
             return try await real.open(service, to: peer, priority: priority)

@@ -145,7 +145,7 @@ private final class StoredCount: Sendable {
                 try RecordStore(path: path)
             } throws: {
                 guard case RecordStoreError.corrupt = $0 else { return false }
-                return "\($0)".contains(path) && "\($0)".contains("move it away")
+                return "\($0)".contains(path) && "\($0)".contains("replaces it")
             }
         }
     }

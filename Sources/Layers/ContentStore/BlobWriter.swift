@@ -9,6 +9,7 @@ package final class BlobWriter: Sendable {
         /// Nil after commit or abort.
         var file: FileDescriptor?
         var hasher = DigestHasher()
+        var checksum: UInt32 = 0
         var written: Int64 = 0
     }
 
@@ -41,6 +42,7 @@ package final class BlobWriter: Sendable {
             guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
             do throws(SystemError) { try file.writeAll(bytes, name: path) } catch { throw ContentStoreError(error) }
             state.hasher.update(bytes)
+            state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
             state.written += Int64(bytes.count)
         }
     }
@@ -69,7 +71,7 @@ package final class BlobWriter: Sendable {
         }
     }
 
-    /// Verifies, makes durable and publishes the blob; harmless when the store already has it.
+    /// Verifies, makes durable and publishes the blob; an existing copy is kept unless it is damaged.
     ///
     /// - Throws: `.wrongContent` when the bytes are not those of `expected`; the bytes are dropped then.
     @discardableResult
@@ -79,7 +81,8 @@ package final class BlobWriter: Sendable {
             abort()
             throw .wrongContent(expected: expected, actual: digest)
         }
-        if store.contains(digest) {
+        store.checksums.insert(state.withLock { $0.checksum }, for: digest)
+        if try store.verify(digest) {
             abort()
             return digest
         }

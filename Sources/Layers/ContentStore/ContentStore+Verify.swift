@@ -1,6 +1,8 @@
 internal import Files
 internal import Glibc
 package import OCI
+internal import Synchronization
+internal import Tasks
 
 /// A blob on disk whose bytes are not those that its name stands for.
 package struct BlobDamage: Sendable, Hashable, CustomStringConvertible {
@@ -16,8 +18,8 @@ package struct BlobDamage: Sendable, Hashable, CustomStringConvertible {
 }
 
 extension BlobReader {
-    /// Bytes a read: large enough for the hash to run at the speed of memory.
-    private static let hashedBytes = 512 << 10
+    /// Bytes per read: the buffer stays in the CPU's cache.
+    private static let hashedBytes = 256 << 10
 
     /// Reads and hashes all of the blob again, whatever was read before; nil when it is what its name says.
     ///
@@ -25,33 +27,98 @@ extension BlobReader {
     ///
     /// - Throws: `.system` when the disk cannot be read.
     package func damage() throws(ContentStoreError) -> BlobDamage? {
+        var hasher = DigestHasher()
+        let size = try scan {
+            hasher.update($0)
+            return true
+        }
+        let actual = hasher.finish()
+        return actual == digest ? nil : BlobDamage(digest: digest, path: path, size: size, actual: actual)
+    }
+
+    /// Passes the blob to `body` piece by piece, until it ends or `body` returns false; returns the bytes read.
+    @discardableResult
+    package func scan(_ body: (UnsafeRawBufferPointer) -> Bool) throws(ContentStoreError) -> Int64 {
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: Self.hashedBytes, alignment: 64)
         defer { buffer.deallocate() }
-        var hasher = DigestHasher()
         var offset: Int64 = 0
         while true {
             let count = try read(into: buffer, at: offset)
-            if count == 0 { break }
-            hasher.update(UnsafeRawBufferPointer(rebasing: buffer[..<count]))
             offset += Int64(count)
+            guard count > 0, body(UnsafeRawBufferPointer(rebasing: buffer[..<count])) else { return offset }
         }
-        let actual = hasher.finish()
-        return actual == digest ? nil : BlobDamage(digest: digest, path: path, size: offset, actual: actual)
     }
 }
 
 extension ContentStore {
+    /// Sets the function that is called with a description of each damaged blob that the store deletes.
+    package func observeDamage(_ observer: @escaping @Sendable (String) -> Void) {
+        damageObserver.withLock { $0 = observer }
+    }
+
+    /// Whether the store has an undamaged copy of the blob; as `verify`, without blocking the caller's thread.
+    package func hasIntact(_ digest: Digest) async throws -> Bool {
+        guard contains(digest) else { return false }
+        return try await BlockingThread.runPooled { try self.verify(digest) }
+    }
+
+    /// Reads the whole blob and returns whether the store has an undamaged copy; a damaged copy is deleted.
+    ///
+    /// - Throws: `.system` when the blob cannot be opened or deleted.
+    package func verify(_ digest: Digest) throws(ContentStoreError) -> Bool {
+        let reader: BlobReader
+        do throws(ContentStoreError) { reader = try self.reader(of: digest) } catch {
+            guard case .notFound = error else { throw error }
+            return false
+        }
+        do throws(ContentStoreError) {
+            guard let damage = try damage(of: reader) else { return true }
+            try discard(reader, damage)
+        } catch {
+            guard case .system(_, _, EIO) = error else { throw error }
+            try discard(reader, error)
+        }
+        return false
+    }
+
+    /// Opens a blob without marking it as used, so that garbage collection may still evict it.
+    package func readerForScrub(of digest: Digest) throws(ContentStoreError) -> BlobReader {
+        try BlobReader(path: path(of: digest), digest: digest)
+    }
+
+    private func damage(of reader: BlobReader) throws(ContentStoreError) -> BlobDamage? {
+        let known = checksums.checksum(of: reader.digest)
+        var checksum: UInt32 = 0
+        var hasher = DigestHasher()
+        try reader.scan { bytes in
+            checksum = ChecksumCache.checksum(bytes, after: checksum)
+            if known == nil { hasher.update(bytes) }
+            return true
+        }
+        guard known == checksum || known == nil && hasher.finish() == reader.digest else { return try reader.damage() }
+        checksums.insert(checksum, for: reader.digest)
+        return nil
+    }
+
+    func discard(_ reader: BlobReader, _ damage: some CustomStringConvertible) throws(ContentStoreError) {
+        if try delete(reader) { damageObserver.withLock { $0 }?(damage.description) }
+    }
+
     /// Deletes the blob that `reader` has open, unless another file has got its name since; harmless when it is not
     /// there.
-    package func delete(_ reader: BlobReader) throws(ContentStoreError) {
+    ///
+    /// - Returns: whether a file was deleted.
+    @discardableResult
+    package func delete(_ reader: BlobReader) throws(ContentStoreError) -> Bool {
         let path = reader.path
         var (opened, named) = (stat(), stat())
         guard fstat(reader.file.number, &opened) == 0 else { throw .last("fstat", path) }
         guard stat(path, &named) == 0 else {
-            if errno == ENOENT { return }
+            if errno == ENOENT { return false }
             throw .last("stat", path)
         }
-        guard opened.st_dev == named.st_dev, opened.st_ino == named.st_ino else { return }
+        guard opened.st_dev == named.st_dev, opened.st_ino == named.st_ino else { return false }
         try delete(reader.digest)
+        return true
     }
 }

@@ -11,6 +11,8 @@ internal import Synchronization
 package final class ContentStore: Sendable {
     package let root: String
     let disk: DiskCalls
+    let checksums = ChecksumCache()
+    let damageObserver = Mutex<(@Sendable (String) -> Void)?>(nil)
     private let ingests = Atomic<UInt64>(0)
     private let uses = Mutex(BlobUses())
 
@@ -81,11 +83,18 @@ package final class ContentStore: Sendable {
 
     /// The whole blob, for manifests and configurations.
     ///
-    /// - Throws: `.tooLarge` when it has more than `maximum` bytes, before anything is allocated.
+    /// - Throws: `.tooLarge` when it has more than `maximum` bytes, before anything is allocated; `.notFound` also when
+    ///   the blob is damaged, in which case it is deleted.
     package func read(_ digest: Digest, maximum: Int64 = 64 << 20) throws(ContentStoreError) -> [UInt8] {
         let reader = try reader(of: digest)
         guard reader.size <= maximum else { throw .tooLarge(digest, size: reader.size, maximum: maximum) }
-        return try reader.bytes(at: 0, count: Int(reader.size))
+        let bytes = try reader.bytes(at: 0, count: Int(reader.size))
+        let actual = Digest.of(bytes)
+        guard actual == digest else {
+            try discard(reader, BlobDamage(digest: digest, path: reader.path, size: reader.size, actual: actual))
+            throw .notFound(digest)
+        }
+        return bytes
     }
 
     /// Deletes a blob; harmless when it is not there.

@@ -13,8 +13,7 @@ package enum RecordStoreError: Error, Hashable, Sendable, CustomStringConvertibl
         case .unusable(let path, let call, let text):
             "record store \(path): \(call): \(text)"
         case .corrupt(let path, let text):
-            "record store \(path) is damaged: \(text); move it away (with its -wal and -shm files), "
-                + "and the node starts with an empty cache map"
+            "record store \(path) is damaged: \(text); at its next start the node replaces it with an empty one"
         case .newer(let path, let found, let known):
             "record store \(path) has schema \(found), this version knows \(known); "
                 + "use the newer peerbuild, or another --root"

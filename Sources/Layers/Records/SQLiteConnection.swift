@@ -81,6 +81,15 @@ final class SQLiteConnection {
         }
     }
 
+    /// Runs `body` with commits that survive a crash of the process, and a power loss only after a later synced commit.
+    func withoutSync(_ body: () throws(RecordStoreError) -> Void) throws(RecordStoreError) {
+        // Not through `run`: this pragma takes effect when it is prepared, and `run` reuses prepared statements.
+        try check(sqlite3_exec(database, "PRAGMA synchronous=NORMAL", nil, nil, nil), "PRAGMA synchronous")
+        let result = Result { () throws(RecordStoreError) in try body() }
+        try check(sqlite3_exec(database, "PRAGMA synchronous=FULL", nil, nil, nil), "PRAGMA synchronous")
+        try result.get()
+    }
+
     private func bind(_ value: Value, _ index: Int32, _ statement: OpaquePointer) -> Int32 {
         // SQLITE_TRANSIENT: SQLite copies before the call returns.
         let transient = unsafeBitCast(-1, to: sqlite3_destructor_type.self)

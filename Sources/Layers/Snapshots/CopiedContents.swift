@@ -18,24 +18,28 @@ package struct CopiedContents: Sendable {
         }
     }
 
-    /// Less is hashed sooner than the tree of a large chain is made.
-    private static let worthwhileBytes: Int64 = 1 << 20
-
     private var files: [[UInt8]: (size: Int64, content: ChunkedContent)] = [:]
 
     package init() {}
 
     /// Notes the files of one copy from `chain`, whose layers the caller holds, in the order in which they were made.
     ///
-    /// - Throws: `SnapshotError` when a manifest cannot be read.
+    /// The copies keep the digests of their sources, so a copy of a damaged file is detected as damaged too.
+    ///
+    /// - Throws: `SnapshotError` when a manifest cannot be read, `.corruptLayer` when a source has the wrong size.
     package mutating func add(_ copies: [Copy], from chain: LayerChain, in store: SnapshotStore) throws {
-        let tree = copies.reduce(0) { $0 + $1.size } < Self.worthwhileBytes ? MergedTree() : try store.tree(of: chain)
+        let tree = try store.tree(of: chain)
         for copy in copies {
-            if case .file(copy.size, let content)? = tree.node(at: copy.source)?.kind {
-                files[copy.target] = (copy.size, content)
-            } else {
+            guard let node = tree.node(at: copy.source), case .file(let size, let content) = node.kind,
+                let layer = node.layer
+            else {
                 files[copy.target] = nil
+                continue
             }
+            guard size == copy.size else {
+                throw SnapshotError.corruptLayer(layer, "\(display(copy.source)) has \(copy.size) bytes, not \(size)")
+            }
+            files[copy.target] = (size, content)
         }
     }
 

@@ -1,5 +1,6 @@
 package import Archive
 package import ClusterModel
+internal import ContentStore
 internal import Dispatch
 internal import Files
 internal import Glibc
@@ -71,7 +72,7 @@ package struct LayerArchives: Sendable {
     private func write(_ member: TarEntry, from reader: inout TarReader, to path: String) throws -> ChunkedContent {
         let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
         var writer = SparseWriter()
-        var cutter = ContentCutter(size: member.size)
+        var cutter = ContentCutter(size: member.size, hashRanges: store.checksums.recording(ContentCutter.hash))
         var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
             cutter.update(zeros: offset - position)
@@ -92,16 +93,14 @@ package struct LayerArchives: Sendable {
     /// newer; nil leaves theirs.
     ///
     /// - Returns: the diff id, digest of all that was written.
-    /// - Throws: what `sink` throws; `SnapshotError`.
+    /// - Throws: what `sink` throws; `SnapshotError`, with `.corruptLayer` before any damaged byte is written.
     package func exportTar(
         _ layer: Digest, latest: Int64? = nil, to sink: (UnsafeRawBufferPointer) throws -> Void
     ) throws -> Digest {
         try store.pin([layer])
         defer { store.unpin([layer]) }
         let manifest = try store.manifest(of: layer)
-        let root = try FileDescriptor.directory(store.contentPath(of: layer))
-        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FileContent.bufferBytes, alignment: 4_096)
-        defer { buffer.deallocate() }
+        let reader = try LayerFileReader(layer, in: store)
         var hasher = DigestHasher()
         func write(_ bytes: UnsafeRawBufferPointer) throws {
             hasher.update(bytes)
@@ -110,17 +109,8 @@ package struct LayerArchives: Sendable {
         for var entry in ArchiveListing.order(of: manifest) {
             if let latest { entry.modified = min(entry.modified, FileTime(seconds: latest)) }
             for member in ArchiveListing.headers(of: entry) { try member.withUnsafeBytes { try write($0) } }
-            guard case .file(let size, _) = entry.kind else { continue }
-            let file = try root.file(beneath: entry.path, O_RDONLY)
-            var position: Int64 = 0
-            while position < size {
-                let wanted = Int(min(Int64(buffer.count), size - position))
-                let rest = UnsafeMutableRawBufferPointer(rebasing: buffer[..<wanted])
-                let count = try file.read(into: rest, at: position, entry.displayPath)
-                guard count > 0 else { throw SnapshotError.corruptLayer(layer, "\(entry.displayPath) is too short") }
-                try write(UnsafeRawBufferPointer(rebasing: rest[..<count]))
-                position += Int64(count)
-            }
+            guard case .file(let size, let content) = entry.kind else { continue }
+            try reader.read(entry.path, size: size, content: content, range: 0..<size, to: write)
             try TarWriter.padding(size).withUnsafeBytes { if !$0.isEmpty { try write($0) } }
         }
         try TarWriter.endMark.withUnsafeBytes { try write($0) }

@@ -1,6 +1,7 @@
 internal import Files
 internal import Glibc
 package import OCI
+internal import Tasks
 internal import Transfer
 
 /// Reads layers on disk again, names what is damaged, and takes damaged layers out of use.
@@ -16,7 +17,10 @@ package struct LayerInspector: Sendable {
     package func verify(_ layer: Digest) throws -> [LayerDamage] {
         try store.pin([layer])
         defer { store.unpin([layer]) }
-        let directory = store.directory(of: layer)
+        return try Self.damages(of: layer, in: store.directory(of: layer))
+    }
+
+    private static func damages(of layer: Digest, in directory: LayerDirectory) throws -> [LayerDamage] {
         guard let bytes = try directory.encodedManifest(of: layer), let manifest = try? LayerManifest(decoding: bytes)
         else { return [LayerDamage(layer: layer, path: [], kind: .manifest)] }
         var scanner = TreeScanner(form: .overlayUpper)
@@ -64,23 +68,38 @@ package struct LayerInspector: Sendable {
     /// - Throws: `.layerInUse` while a snapshot or transfer needs it.
     package func setAside(_ damages: [LayerDamage]) throws {
         guard let layer = damages.first?.layer else { return }
-        let kept = store.partialPulls.path(of: layer)
+        try takeOut(layer, evenIfInUse: false) { _ in damages }
+    }
+
+    /// As `setAside`, in a running node: also while steps or transfers use the layer, whose results the caller discards.
+    ///
+    /// - Throws: `SnapshotError` when the layer cannot be moved; `CancellationError`.
+    package func quarantine(_ layer: Digest) async throws {
+        while await store.partialPulls.waitForOther(layer) { try Task.checkCancellation() }
+        defer { store.partialPulls.end(layer) }
+        try await BlockingThread.run { try takeOut(layer, evenIfInUse: true) { try Self.damages(of: layer, in: $0) } }
+    }
+
+    private func takeOut(_ layer: Digest, evenIfInUse: Bool, damages: (LayerDirectory) throws -> [LayerDamage]) throws {
         // Cleared at the start: when the process ends before all is mended, no pull goes on with the rest.
-        let staging = store.stagingPath()
-        defer { FileTree.remove(staging) }
-        if damages.contains(where: { $0.kind == .manifest }) {
-            // Nothing else tells what belongs to the layer.
-            try store.takeOut(layer, to: staging)
-            FileTree.remove(kept)
-            return
-        }
-        let manifest = try store.manifest(of: layer)
-        try store.takeOut(layer, to: staging)
-        let content = try FileDescriptor.directory(staging + "/fs")
-        for damage in damages { try Self.mend(damage, manifest, in: content) }
+        let staging = LayerDirectory(path: store.stagingPath())
+        defer { FileTree.remove(staging.path) }
+        try store.takeOut(layer, to: staging.path, evenIfInUse: evenIfInUse)
+        let kept = store.partialPulls.path(of: layer)
         FileTree.remove(kept)
+        // If the manifest is damaged or the rest cannot be salvaged, the next pull fetches the whole layer.
+        try? salvage(layer, damages(staging), from: staging, to: kept)
+    }
+
+    private func salvage(
+        _ layer: Digest, _ damages: [LayerDamage], from staging: LayerDirectory, to kept: String
+    ) throws {
+        guard let bytes = try staging.encodedManifest(of: layer) else { return }
+        let manifest = try LayerManifest(decoding: bytes)
+        let content = try FileDescriptor.directory(staging.contentPath)
+        for damage in damages { try Self.mend(damage, manifest, in: content) }
         try makeDirectory(kept)
-        guard rename(staging, kept + "/layer") == 0 else { throw SnapshotError.last("rename", kept + "/layer") }
+        guard rename(staging.path, kept + "/layer") == 0 else { throw SnapshotError.last("rename", kept + "/layer") }
     }
 
     /// Removes what a pull that goes on would leave: it checks chunks, and sets what the manifest lists, no more.
@@ -93,6 +112,8 @@ package struct LayerInspector: Sendable {
         guard let parent = try? content.directory(beneath: parentPath) else { return }
         if damage.kind == .content || damage.kind == .metadata, let entry = manifest.entry(at: damage.path) {
             switch entry.kind {
+            // A repair in place would hide the damage of other layers that share the file, and of results built on them.
+            case .file where isShared(lastName, in: parent): break
             case .file, .directory:
                 let name = damage.path.isEmpty ? [UInt8(ascii: ".")] : [UInt8](lastName)
                 return try removeSurplusAttributes(of: entry, at: parent.procPath(name))
@@ -104,6 +125,11 @@ package struct LayerInspector: Sendable {
         do throws(SystemError) { try FileTree.remove(name, in: parent, shown: display(damage.path)) } catch {
             throw SnapshotError(error)
         }
+    }
+
+    private static func isShared(_ name: ArraySlice<UInt8>, in parent: FileDescriptor) -> Bool {
+        var status = stat()
+        return withCPath(name) { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) } == 0 && status.st_nlink > 1
     }
 
     private static func removeSurplusAttributes(of entry: LayerEntry, at path: [UInt8]) throws(SnapshotError) {

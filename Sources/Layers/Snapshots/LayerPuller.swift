@@ -191,7 +191,7 @@ package final class LayerPuller: Sendable {
     }
 
     private func stage(_ manifest: LayerManifest, in directory: String) throws -> PulledLayer {
-        let target = try PulledLayer(manifest, in: directory)
+        let target = try PulledLayer(manifest, in: directory, checksums: store.checksums)
         try target.layer.write(manifest)
         return target
     }

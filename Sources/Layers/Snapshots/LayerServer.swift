@@ -19,10 +19,11 @@ package struct LayerServer: Sendable {
     ///
     /// Reading and compressing go on while the pack before is sent; two packs are in memory. The layer cannot be removed
     /// meanwhile, so a peer that asks for nothing for long is served no more. `counting` is told the bytes of content
-    /// that went out.
+    /// that went out. `onReadFailure` runs before the peer is told that the layer cannot be read.
     /// - Throws: `TransferError` when the peer breaks the rules or is idle, what the stream throws, `SnapshotError`.
     package func serve(
-        _ id: Digest, on stream: any PeerStream, counting: @escaping @Sendable (Int64) -> Void = { _ in }
+        _ id: Digest, on stream: any PeerStream, counting: @escaping @Sendable (Int64) -> Void = { _ in },
+        onReadFailure: @Sendable () async -> Void = {}
     ) async throws {
         do { try store.pin([id]) } catch {
             try await stream.send(TransferMessage.failure("\(error)").encoded())
@@ -31,6 +32,7 @@ package struct LayerServer: Sendable {
         }
         defer { store.unpin([id]) }
         do { try await serve(id, on: stream, counting) } catch let error as SnapshotError {
+            await onReadFailure()
             try await stream.send(TransferMessage.failure("\(error)").encoded())
             await stream.finish()
             throw error

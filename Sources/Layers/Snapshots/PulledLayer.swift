@@ -19,7 +19,11 @@ final class PulledLayer: Sendable {
     /// Entries whose metadata have been set, when their only chunk was stored.
     private let settled: Mutex<[Bool]>
 
-    init(_ manifest: LayerManifest, in directory: String) throws(SnapshotError) {
+    /// Receives the checksums of verified chunks.
+    private let checksums: ChecksumCache?
+
+    init(_ manifest: LayerManifest, in directory: String, checksums: ChecksumCache? = nil) throws(SnapshotError) {
+        self.checksums = checksums
         self.manifest = manifest
         layer = LayerDirectory(path: directory + "/layer")
         table = ChunkTable(manifest)
@@ -135,6 +139,7 @@ final class PulledLayer: Sendable {
         /// Checks and stores one chunk; returns whether the bytes are the chunk's.
         mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
             guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
+            target.checksums?.insert(bytes, for: target.table.chunks[ordinal].digest)
             for place in target.table.places(of: ordinal) {
                 try writer.write(bytes, at: place, 0)
                 if try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }
@@ -152,6 +157,7 @@ final class PulledLayer: Sendable {
         /// Bytes of the chunk that have come in earlier parts, and their hash.
         private var done = 0
         private var hasher = DigestHasher()
+        private var checksum: UInt32 = 0
 
         init(_ target: PulledLayer, _ ranges: [Range<Int>]) throws(SnapshotError) {
             self.target = target
@@ -170,6 +176,8 @@ final class PulledLayer: Sendable {
                 let piece = UnsafeRawBufferPointer(rebasing: bytes[position..<position + count])
                 let isWhole = done + count == chunk.length
                 if let digest = digest(with: piece, isWhole), digest != chunk.digest { return ordinals[index] }
+                checksum = ChecksumCache.checksum(piece, after: done == 0 ? 0 : checksum)
+                if isWhole { target.checksums?.insert(checksum, for: chunk.digest) }
                 for place in target.table.places(of: ordinals[index]) {
                     try writer.write(piece, at: place, Int64(done))
                     if isWhole, try writer.complete(place) { target.settled.withLock { $0[place.entry] = true } }

@@ -23,7 +23,8 @@ extension SnapshotStore {
         }
         try OverlayMount.unmount(work.path)
         let lowers = try work.chain.layers.map { try self.manifest(of: $0.id) }
-        var changes = try WrittenChanges(at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied)
+        var changes = try WrittenChanges(
+            at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied, checksums: checksums)
         try changes.settleSockets()
         try changes.spellDeletions { try tree(of: work.chain) }
         try changes.dropUnchanged()

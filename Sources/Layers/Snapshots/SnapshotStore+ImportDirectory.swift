@@ -21,6 +21,7 @@ extension SnapshotStore {
         let source = try FileDescriptor.file(path, O_RDONLY | O_DIRECTORY)
         var scanner = TreeScanner(form: .plain)
         scanner.filter = filter
+        scanner.checksums = checksums
         scanner.known = previous ?? FileDigests()
         try scanner.scan(source)
         let entries = scanner.entries.filter { !$0.path.isEmpty }

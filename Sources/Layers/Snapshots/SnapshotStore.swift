@@ -23,6 +23,9 @@ package final class SnapshotStore: Sendable {
         var manifests = ManifestCache(entriesMax: cachedEntriesMax)
         var trees = TreeCache()
         var inventory = LayerInventory()
+        var quarantineCount = 0
+        /// The value of `quarantineCount` after each layer's last quarantine.
+        var quarantined: [Digest: Int] = [:]
     }
 
     package let root: String
@@ -34,6 +37,7 @@ package final class SnapshotStore: Sendable {
     package let sweeper = Sweeper()
     let disk: DiskCalls
     let writeBack: WriteBack
+    let checksums = ChecksumCache()
     private let state = Mutex(State())
     private let numbers = Atomic<UInt64>(0)
 
@@ -189,14 +193,26 @@ package final class SnapshotStore: Sendable {
         state.withLock { $0.uses.isNeeded(layer, at: .now) }
     }
 
-    /// Takes a layer that nobody uses out of the store, to `target`, which is not there.
-    func takeOut(_ layer: Digest, to target: String) throws {
+    /// Moves a damaged layer out of the store, to `target`, which does not exist.
+    func takeOut(_ layer: Digest, to target: String, evenIfInUse: Bool) throws {
         try state.withLock { state in
-            guard !state.uses.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
+            guard evenIfInUse || !state.uses.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
             let path = directory(of: layer).path
             guard rename(path, target) == 0 else { throw SnapshotError.last("rename", path) }
             state.inventory.remove(layer)
             state.manifests.remove(layer)
+            state.quarantineCount += 1
+            state.quarantined[layer] = state.quarantineCount
+        }
+    }
+
+    /// The number of times that a layer was quarantined since the store was opened.
+    package var quarantineCount: Int { state.withLock { $0.quarantineCount } }
+
+    /// Whether one of `layers` was quarantined after `quarantineCount` had the value `count`.
+    package func hasQuarantined(anyOf layers: [Digest], since count: Int) -> Bool {
+        state.withLock { state in
+            state.quarantineCount > count && layers.contains { state.quarantined[$0, default: 0] > count }
         }
     }
 

@@ -1,4 +1,5 @@
 internal import CLinux
+internal import ContentStore
 internal import Files
 internal import Glibc
 internal import OCI
@@ -33,6 +34,8 @@ struct TreeScanner {
     var known = FileDigests()
     /// Contents known from the layers that files were copied from.
     var copied = CopiedContents()
+    /// Receives the checksums of the chunks that are hashed.
+    var checksums: ChecksumCache?
 
     private(set) var entries: [LayerEntry] = []
     /// Digests of all files of this scan, for the next.
@@ -160,12 +163,13 @@ struct TreeScanner {
     private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) {
         filesRead = unread.count
         guard !unread.isEmpty else { return }
-        let files = unread
+        let (files, checksums) = (unread, checksums)
         let contents = Mutex([ChunkedContent?](repeating: nil, count: files.count))
         @Sendable func read(_ index: Int, _ hash: @escaping ContentCutter.HashRanges) throws(SnapshotError) {
             let file = files[index]
             let opened = try root.file(beneath: file.path, O_RDONLY | O_NONBLOCK)
-            let content = try FileContent.chunked(opened, size: file.size, file.path, hashing: hash)
+            let content = try FileContent.chunked(
+                opened, size: file.size, file.path, hashing: checksums?.recording(hash) ?? hash)
             contents.withLock { $0[index] = content }
         }
         let small = files.indices.filter { files[$0].size < Self.largeBytes }

@@ -1,3 +1,4 @@
+internal import ContentStore
 internal import Files
 internal import Glibc
 internal import Transfer
@@ -15,10 +16,11 @@ struct WrittenChanges: ~Copyable {
     private let lowers: LayerStack
 
     /// Reads the upper directory at `path`, which is not mounted any more.
-    init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents) throws {
+    init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache) throws {
         let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
+        scanner.checksums = checksums
         try scanner.scan(upper)
         entries = scanner.entries
         root = entries.removeLast()

@@ -61,20 +61,31 @@ package struct CachePush: Sendable {
                     } catch is LayersUnavailable {
                         return nil
                     }
-                    let blobs = try await exporter.blobs(
-                        of: tree.chain, compression: target.compression, isForced: target.isCompressionForced)
-                    guard let blob = blobs.first else { return nil }
-                    let descriptor = Self.described(blob)
-                    let id = "writing layer \(descriptor.digest)"
-                    progress(id, "", 0, 0, false)
-                    try await writer.write(descriptor) { try await exporter.source(of: blob) }
-                    progress(id, "", 0, 0, true)
-                    return (layer.id, descriptor)
+                    let blob = try await fetcher.integrity.checking {
+                        try await Self.write(tree.chain, to: writer, as: target, by: exporter, progress)
+                    }
+                    return blob.map { (layer.id, $0) }
                 }
             }
             for try await case let (id, blob)? in group { blobs[id] = blob }
             return blobs
         }
+    }
+
+    /// Packs a tree of one layer and writes its blob.
+    private static func write(
+        _ layer: LayerChain, to writer: any CacheWriter, as target: CacheTarget, by exporter: ImageExporter,
+        _ progress: OperationContext.Progress
+    ) async throws -> Descriptor? {
+        let blobs = try await exporter.blobs(
+            of: layer, compression: target.compression, isForced: target.isCompressionForced)
+        guard let blob = blobs.first else { return nil }
+        let descriptor = described(blob)
+        let id = "writing layer \(descriptor.digest)"
+        progress(id, "", 0, 0, false)
+        try await writer.write(descriptor) { try await exporter.source(of: blob) }
+        progress(id, "", 0, 0, true)
+        return descriptor
     }
 
     /// Which blobs the cache has, as this node sees it.

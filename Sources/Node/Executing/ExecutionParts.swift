@@ -54,6 +54,8 @@ package struct ExecutionParts: Sendable {
     package let trial: StepTrial
     package let fitness: StepFitness
     package let records: RecordIndex
+    /// Verifies stored data and quarantines what is damaged.
+    package let integrity: StoreIntegrity
     package let reunion: RecordReunion
     package let board: ClaimBoard
     /// Exchanges cache mounts with other nodes.
@@ -85,10 +87,11 @@ package struct ExecutionParts: Sendable {
         records = RecordIndex(
             store: stores.records, snapshots: snapshots, digests: digests, dialer: cluster, counters: counters,
             logger: logger)
+        integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
         leases = LeaseRenewal(dialer: cluster, period: settings.leaseRenewalPeriod, logger: logger)
         fetcher = LayerFetcher(
-            snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases, disk: disk,
-            logger: logger)
+            snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
+            integrity: integrity, disk: disk, logger: logger)
         reunion = RecordReunion(
             store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger)
 

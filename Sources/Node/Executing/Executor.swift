@@ -171,9 +171,11 @@ package struct Executor: Sendable {
         defer { held.release() }
         return try await TransferTally.$current.withValue(tally) {
             do {
-                guard let disk else { return try await run(execution, in: held, observer, tally) }
-                return try await disk.makingRoom(observer.progress) {
-                    try await run(execution, in: held, observer, tally)
+                return try await DamagedData.retrying { _ in
+                    guard let disk else { return try await run(execution, in: held, observer, tally) }
+                    return try await disk.makingRoom(observer.progress) {
+                        try await run(execution, in: held, observer, tally)
+                    }
                 }
             } catch let error as CancellationError {
                 throw error
@@ -232,7 +234,9 @@ package struct Executor: Sendable {
             }
             observer.started()
             let start = clock.now
-            let outputs = try await Span.around("run") { try await operate(ready, observer, share) }
+            let outputs = try await Span.around("run") {
+                try await fetcher.integrity.reading(inputsOf: ready) { try await operate(ready, observer, share) }
+            }
             return (outputs, (clock.now - start).inSeconds)
         }
         _ = held.hold(outputs.compactMap(\.self).flatMap(\.layers).map(\.id))

@@ -33,6 +33,7 @@ package struct LayerFetcher: Sendable {
     let dialer: any PeerDialer
     private(set) var counters: RuntimeCounters
     let leases: LeaseRenewal
+    let integrity: StoreIntegrity
     let logger: Logger
     /// Nil where nothing watches the disk.
     private var disk: DiskKeeper?
@@ -43,13 +44,14 @@ package struct LayerFetcher: Sendable {
 
     init(
         snapshots: SnapshotStore, blobs: ContentStore, dialer: any PeerDialer, counters: RuntimeCounters,
-        leases: LeaseRenewal, disk: DiskKeeper? = nil, logger: Logger
+        leases: LeaseRenewal, integrity: StoreIntegrity, disk: DiskKeeper? = nil, logger: Logger
     ) {
         self.snapshots = snapshots
         self.blobs = blobs
         self.dialer = dialer
         self.counters = counters
         self.leases = leases
+        self.integrity = integrity
         self.disk = disk
         self.logger = logger
         puller = LayerPuller(into: snapshots)
@@ -71,7 +73,7 @@ package struct LayerFetcher: Sendable {
         await disk?.makeRoom(for: layer.bytes)
         try await reporting(layer.id) {
             try await puller.pull(
-                layer.id, from: sources(of: layer.id, holders), observer: observer(of: layer.id))
+                layer.id, from: sources(of: layer.id, holders), observer: $0)
         }
     }
 
@@ -79,7 +81,7 @@ package struct LayerFetcher: Sendable {
     func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
         try await reporting(layer.id) {
             try await puller.manifest(
-                of: layer.id, from: sources(of: layer.id, holders), observer: observer(of: layer.id))
+                of: layer.id, from: sources(of: layer.id, holders), observer: $0)
         }
     }
 
@@ -88,24 +90,36 @@ package struct LayerFetcher: Sendable {
         await disk?.makeRoom(for: part.manifest.contentBytes)
         try await reporting(part.whole) {
             try await puller.pull(
-                part, from: sources(of: part.whole, holders), observer: observer(of: part.whole))
+                part, from: sources(of: part.whole, holders), observer: $0)
         }
     }
 
     /// Does work that packs the layers of trees as blobs: with room for it, and anew with more if it found the disk full.
+    ///
+    /// - Throws: `DamagedData` when a layer was damaged; otherwise what `work` throws.
     package func packing<Value: Sendable>(
         _ trees: [LayerChain], _ progress: @escaping OperationContext.Progress, _ work: () async throws -> Value
     ) async throws -> Value {
-        guard let disk else { return try await work() }
+        guard let disk else { return try await integrity.checking(work) }
         // Those of registries have their blobs; packed, a layer has half its size as a rule.
         let layers = Dictionary(trees.flatMap(\.layers).map { ($0.id, $0) }) { first, _ in first }
         await disk.makeRoom(for: layers.values.filter { $0.blob == nil }.totalBytes / 2)
-        return try await disk.makingRoom(progress, for: work)
+        return try await disk.makingRoom(progress) { try await integrity.checking(work) }
     }
 
-    private func reporting<T>(_ layer: Digest, _ pull: () async throws -> T) async throws -> T {
+    /// Runs a pull, then tells the holders that sent wrong bytes, so that they have revoked what they built on the layer.
+    private func reporting<T>(_ layer: Digest, _ pull: (PullObserver) async throws -> T) async throws -> T {
+        let corrupt = Mutex<Set<PeerID>>([])
+        var observer = observer(of: layer)
+        observer.lied = { [lied = observer.lied] peer in
+            lied(peer)
+            corrupt.withLock { _ = $0.insert(PeerID(rawValue: peer)) }
+        }
+        let outcome: Result<T, any Error>
+        do { outcome = .success(try await pull(observer)) } catch { outcome = .failure(error) }
+        await integrity.report(layer, to: corrupt.withLock { $0 })
         do {
-            return try await pull()
+            return try outcome.get()
         } catch let error as PullFailure {
             try Task.checkCancellation()
             logger.debug("a layer could not be pulled", metadata: ["layer": "\(layer)", "error": "\(error)"])
@@ -183,6 +197,8 @@ package struct LayerFetcher: Sendable {
                 throw CancellationError()
             } catch TransferError.busy {
                 turns.append((peer: peer, waits: true))
+            } catch TransferError.wrongBlob {
+                await integrity.report(blob.digest, to: [peer])
             } catch {
                 continue
             }

@@ -184,7 +184,7 @@ package final class ClusterHistory: BuildHistory {
     // MARK: Blobs
 
     package func size(of blob: Digest) async throws -> Int64? {
-        if store.blobs.contains(blob) { return try store.blobs.size(of: blob) }
+        if try await store.blobs.hasIntact(blob) { return try store.blobs.size(of: blob) }
         guard let found = await peers.find(blob) else { return nil }
         holders.withLock { holders in
             if holders.count >= Self.holdersMax { holders.removeAll() }
@@ -194,7 +194,9 @@ package final class ClusterHistory: BuildHistory {
     }
 
     package func read(_ blob: Digest, from offset: Int64, count: Int) async throws -> [UInt8] {
-        if store.blobs.contains(blob) { return try store.blobs.reader(of: blob).bytes(at: offset, count: count) }
+        if offset == 0 ? try await store.blobs.hasIntact(blob) : store.blobs.contains(blob) {
+            return try store.blobs.reader(of: blob).bytes(at: offset, count: count)
+        }
         if let known = holders.withLock({ $0[blob] }),
             let bytes = try? await peers.read(blob, from: offset, count: count, at: known.holder)
         {

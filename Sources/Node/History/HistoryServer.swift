@@ -30,6 +30,8 @@ package struct HistoryServer: Sendable {
             try await take(entry, from: stream)
             try await stream.send([1])
         case .read(let digest, let offset, let count):
+            // A damaged blob is deleted, and then not found.
+            if offset == 0 { _ = try await store.blobs.hasIntact(digest) }
             let reader = try store.blobs.reader(of: digest)
             var answer = ByteWriter(capacity: count + 8)
             answer.append(UInt64(reader.size))

@@ -242,3 +242,8 @@ package final class HistoryStore: Sendable {
         }
     }
 }
+
+extension HistoryStore {
+    /// Sets the function that is called with a description of each damaged blob that is deleted.
+    package func observeDamage(_ observer: @escaping @Sendable (String) -> Void) { blobs.observeDamage(observer) }
+}

@@ -173,6 +173,8 @@ final class Build: BuildHandle {
     /// The tree of a reference with all its layers on this node, where `held` keeps them.
     func localTree(of reference: BuildReference, in held: HeldLayers) async throws -> LayerChain {
         for _ in 0..<Solver.resultsLostMax {
+            let incidents = node.integrity.incidents
+            try await node.integrity.waitForRepairs()
             let tree = try await tree(of: reference)
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
@@ -182,6 +184,8 @@ final class Build: BuildHandle {
                     }
                 }
                 progress.addExport(moved)
+                // A holder that sent wrong bytes may have revoked this result.
+                guard node.integrity.incidents == incidents else { continue }
                 if let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target {
                     await node.solver.adopt(
                         target, for: request.reference, name: graph.vertex(target.vertex)?.name ?? "")
@@ -222,8 +226,10 @@ final class Build: BuildHandle {
     ) async throws -> Value {
         let held = HeldLayers(node.snapshots)
         defer { held.release() }
-        let chain = try await localTree(of: reference, in: held)
-        return try body(ResultReader(snapshots: node.snapshots), chain)
+        return try await DamagedData.retrying { _ in
+            let chain = try await localTree(of: reference, in: held)
+            return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
+        }
     }
 
     func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource {
@@ -390,6 +396,13 @@ final class Build: BuildHandle {
             local.append(tree)
         }
         return local
+    }
+
+    /// Throws `DamagedData` if a tree is no longer the result of its reference, as after a revocation.
+    func checkCurrent(_ trees: [Tree]) async throws {
+        for known in trees {
+            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw DamagedData() }
+        }
     }
 
     /// Runs everything that the result and its attestations need; the trees stay where they are.

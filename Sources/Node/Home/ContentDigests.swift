@@ -11,10 +11,14 @@ internal import Transfer
 /// Layers never move for it.
 package struct ContentDigests: Sendable {
     let snapshots: SnapshotStore
+    let integrity: StoreIntegrity
     let dialer: any PeerDialer
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
-        if tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) { return try digest(tree.chain, selections) }
+        if tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
+            // After a damaged manifest was quarantined, the tree is like one that is elsewhere.
+            do { return try await integrity.checking { try digest(tree.chain, selections) } } catch is DamagedData {}
+        }
         var last: any Error = LayersUnavailable(layer: tree.chain.id, asked: 0)
         for holder in tree.holders where dialer.isLive(holder) && holder != dialer.selfID {
             do {

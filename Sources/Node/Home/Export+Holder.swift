@@ -30,14 +30,15 @@ extension Export {
         request.exporter = exporter.type
         request.index = index
         let holders = trees.flatMap(\.tree.holders).filter { $0 != node.dialer.selfID }
-        return try await export(request, by: holders, progress)
+        return try await export(request, of: trees, by: holders, progress)
     }
 
     /// Has the first holder export that can.
     ///
     /// - Returns: the exporter response; nil when none of them did it.
     func export(
-        _ request: ImagePush.Request, by holders: [PeerID], _ progress: @escaping OperationContext.Progress
+        _ request: ImagePush.Request, of trees: [Build.Tree], by holders: [PeerID],
+        _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String]? {
         for holder in holders where node.dialer.isLive(holder) {
             do {
@@ -51,6 +52,8 @@ extension Export {
                 node.logger.warning(
                     "a holder did not finish an export",
                     metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
+                // The holder may have found damage, and revoked the result that the next one would export.
+                if error is VertexFailure { try await build.checkCurrent(trees) }
             }
         }
         return nil

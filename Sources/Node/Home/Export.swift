@@ -28,11 +28,13 @@ struct Export: Sendable {
         if asksSession { exporters += try await exportersOfSession(for: result) }
         if case .none = result.references { exporters = [] }
         try checkCompatibility(of: exporters)
-        let trees = exporters.isEmpty ? [] : try await build.trees(of: result)
+        var trees = exporters.isEmpty ? [] : try await build.trees(of: result)
         let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
         for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
+            // The exporter before this one may have found damage, and had the result built again.
+            if index > 0 { trees = try await build.trees(of: result) }
             // What fetches the trees counts itself.
-            let (keys, moved) = try await TransferTally.counting {
+            let (keys, moved) = try await TransferTally.counting { [trees] in
                 try await export(exporter, index: index, trees, result)
             }
             build.progress.addExport(moved)
@@ -81,30 +83,43 @@ struct Export: Sendable {
             let progress: OperationContext.Progress = { [progress = build.progress] id, name, current, total, done in
                 progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
             }
-            let trees = try await StatementReader(build: build, node: node).add(exported, to: trees)
-            if exporter.type == "image" { return try await push(exporter, trees, exported, progress) }
-            if let response = try await sendFromHolder(exporter, index, trees, exported, progress) { return response }
-            let held = HeldLayers(node.snapshots)
-            defer { held.release() }
-            let fetched: [Build.Tree]
-            do { fetched = try await build.fetch(trees, in: held) } catch {
-                guard Blame(of: error) == .node(.privileges),
-                    let response = try await sendFromHolder(
-                        exporter, index, trees, exported, progress, despiteRoom: true)
-                else { throw error }
-                return response
+            return try await DamagedData.retrying { isRetry in
+                if isRetry { progress("replacing corrupt data", "", 0, 0, true) }
+                let current = isRetry ? try await build.trees(of: exported) : trees
+                return try await attempt(exporter, index, current, exported, progress)
             }
-            return try await send(exporter, try input(exporter, fetched, exported), index, progress)
         }
     }
 
+    private func attempt(
+        _ exporter: ExporterRequest, _ index: Int, _ trees: [Build.Tree], _ result: BuildResult,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String] {
+        let trees = try await StatementReader(build: build, node: node).add(result, to: trees)
+        if exporter.type == "image" { return try await push(exporter, trees, result, progress) }
+        if let response = try await sendFromHolder(exporter, index, trees, result, progress) { return response }
+        let held = HeldLayers(node.snapshots)
+        defer { held.release() }
+        let fetched: [Build.Tree]
+        do { fetched = try await build.fetch(trees, in: held) } catch {
+            guard Blame(of: error) == .node(.privileges),
+                let response = try await sendFromHolder(exporter, index, trees, result, progress, despiteRoom: true)
+            else { throw error }
+            return response
+        }
+        return try await send(exporter, try input(exporter, fetched, result), index, progress)
+    }
+
     /// Sends what is on this node to the client.
+    ///
+    /// - Throws: `DamagedData` only before anything was sent.
     func send(
         _ exporter: ExporterRequest, _ input: ExportInput, _ index: Int, _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
-        switch exporter.type {
-        case "tar": try await tar(input, index, progress)
-        case "local": try await directory(input, index, progress)
+        let trees = input.items.map(\.chain)
+        return switch exporter.type {
+        case "tar": try await node.integrity.sending(trees) { try await tar(input, index, progress) }
+        case "local": try await node.integrity.sending(trees) { try await directory(input, index, progress) }
         default: try await archive(exporter, input, index, progress)
         }
     }
@@ -208,7 +223,7 @@ extension Export {
             build: build.request.reference, items: try Self.items(trees, result), attributes: attributes(of: exporter),
             metadata: result.metadata, isMultiPlatform: result.isMultiPlatform, session: build.request.session)
         let holders = node.givesSecrets ? (trees.first?.tree.holders ?? []).prefix { $0 != node.dialer.selfID } : []
-        if let response = try await export(request, by: Array(holders), progress) {
+        if let response = try await export(request, of: trees, by: Array(holders), progress) {
             let exporter = node.pushes.push.exporter(for: build.request.session, progress: progress)
             let input = ExportInput(
                 items: [], metadata: request.metadata, attributes: request.attributes,
@@ -230,7 +245,9 @@ extension Export {
         let exporter = node.pushes.push.exporter(for: build.request.session, progress: progress)
         let kind = ImageExporter.Kind(rawValue: request.type) ?? .oci
         let image = try await node.fetcher.packing(input.items.map(\.chain), progress) {
-            try await exporter.assemble(input, kind: kind)
+            let image = try await exporter.assemble(input, kind: kind)
+            try await exporter.requireAll(image)
+            return image
         }
         let session = try session()
         if try !input.flag("tar", default: true) {

@@ -20,6 +20,7 @@ package struct HomeParts: Sendable {
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
+    let integrity: StoreIntegrity
     let pushes: ImagePushService
     let metadata: SourceMetadata
     /// Digests of what operations read, for this node's builds and for peers that ask.
@@ -55,6 +56,7 @@ package struct HomeParts: Sendable {
         dialer = cluster
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         (fetcher, pushes) = (executing.fetcher, executing.pushes)
+        integrity = executing.integrity
         exportDirectory = stores.root + "/exports"
         self.platforms = platforms
         self.givesSecrets = givesSecrets
@@ -69,8 +71,9 @@ package struct HomeParts: Sendable {
         copies = ContextCopies(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(
-            root: stores.root + "/contexts", snapshots: snapshots, copies: copiesContexts ? copies : nil)
-        contents = ContentDigests(snapshots: snapshots, dialer: cluster)
+            root: stores.root + "/contexts", snapshots: snapshots, copies: copiesContexts ? copies : nil,
+            integrity: integrity)
+        contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
         scout = QueueScout(waiting: executing.executor.waiting, slots: executing.slots, dialer: cluster)

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Executing
 package import Files
 internal import Foundation
 package import OCI
@@ -32,10 +33,14 @@ package actor LocalSources {
     private let snapshots: SnapshotStore
     /// Trees on other nodes; nil for a node without any.
     private let copies: ContextCopies?
+    /// Is told of damaged files; nil outside a node.
+    private let integrity: StoreIntegrity?
     private var kept: [String: Kept] = [:]
     private var uses: UInt64 = 0
 
-    init(root: String, snapshots: SnapshotStore, copies: ContextCopies? = nil) throws {
+    init(root: String, snapshots: SnapshotStore, copies: ContextCopies? = nil, integrity: StoreIntegrity? = nil) throws
+    {
+        self.integrity = integrity
         self.root = root
         self.copies = copies
         self.snapshots = snapshots
@@ -82,12 +87,15 @@ package actor LocalSources {
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         let copyName = Digest.of(Array(name.utf8))
         if isNew, request.comparison == .metadata {
+            let baseline: Digest?
             if let seed = lastIdle(of: source) {
+                baseline = KeptContext(path: root + "/" + seed).baseline
                 TreeLinks.make(of: root + "/" + seed, in: directory)
                 DiskShare.forget(root + "/" + seed)
             } else {
-                await copies?.bring(copyName, into: directory, waits)
+                baseline = await copies?.bring(copyName, into: directory, waits)
             }
+            if let baseline { try KeptContext(path: directory).setBaseline(baseline) }
         }
         let layer = try await receive(request, into: name, session: session, progress: progress)
         copies?.give(layer, of: copyName, while: session)
@@ -95,7 +103,47 @@ package actor LocalSources {
     }
 
     /// Brings a tree that the caller has entered up to date, and returns its layer.
+    ///
+    /// The client sends those files again that may have been damaged here.
     private func receive(
+        _ request: DirectoryRequest, into name: String, session: any ClientSession,
+        progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> LayerDescriptor {
+        let context = KeptContext(path: root + "/" + name)
+        let baseline = context.baseline
+        let old = try await BlockingThread.run { [snapshots] in
+            guard let baseline else { return LayerManifest?.none }
+            if let manifest = try? snapshots.manifest(of: baseline) { return manifest }
+            // The layer was quarantined or evicted, so the files cannot be checked.
+            try context.clear()
+            return nil
+        }
+        if old == nil { kept[name]?.imported = nil }
+        var layer = try await sync(request, into: name, session: session, progress: progress)
+        guard layer.id != baseline else { return layer }
+        if let old, request.comparison == .metadata {
+            let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
+                // The caller notices a layer that is gone or damaged, and asks again.
+                let suspects = KeptContext.suspects(in: (try? snapshots.manifest(of: id)) ?? old, since: old)
+                try context.remove(suspects)
+                return suspects
+            }
+            if let first = suspects.first {
+                // It shares the files, unless the client has replaced them.
+                try await integrity?.verify([old.id])
+                let doubted = layer.id
+                layer = try await sync(request, into: name, session: session, progress: progress)
+                if layer.id != doubted {
+                    integrity?.note(.context, "\(context.path)\(first.displayPath) differed from the client's file")
+                }
+            }
+        }
+        try context.setBaseline(layer.id)
+        return layer
+    }
+
+    /// Receives the client's changes to a tree and imports it.
+    private func sync(
         _ request: DirectoryRequest, into name: String, session: any ClientSession,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerDescriptor {
@@ -200,7 +248,7 @@ package actor LocalSources {
 
     package func usage() -> [Usage] {
         kept.sorted { $0.key < $1.key }.map { name, tree in
-            (name, KeptDirectory(path: root + "/" + name), tree.isBusy, tree.imported?.layer.id)
+            (name, KeptDirectory(path: root + "/" + name), tree.isBusy, KeptContext(path: root + "/" + name).baseline)
         }
     }
 

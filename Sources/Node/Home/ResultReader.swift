@@ -15,7 +15,7 @@ struct ResultReader: Sendable {
 
     let snapshots: SnapshotStore
 
-    /// The bytes of a regular file; the error for more than `bytesMax` of them ends with `remedy`.
+    /// The verified bytes of a regular file; the error for more than `bytesMax` of them ends with `remedy`.
     func readFile(
         _ path: String, range: Range<Int64>?, bytesMax: Int64 = fileBytesMax, remedy: String = "read it in ranges",
         of chain: LayerChain
@@ -31,15 +31,7 @@ struct ResultReader: Sendable {
             throw BuildError("read \(path): \(end - start) bytes, at most \(bytesMax) are read at once; \(remedy)")
         }
         guard end > start else { return [] }
-        let view = try snapshots.view(of: chain)
-        defer { view.release() }
-        let name = resolved.components.map { String(decoding: $0, as: UTF8.self) }.joined(separator: "/")
-        guard let file = FileHandle(forReadingAtPath: view.path + "/" + name) else {
-            throw BuildError("open \(path): \(String(cString: strerror(errno)).lowercased())")
-        }
-        defer { try? file.close() }
-        try file.seek(toOffset: UInt64(start))
-        return [UInt8](try file.read(upToCount: Int(end - start)) ?? Data())
+        return try LayerVerifier(of: snapshots).read(resolved.node, range: start..<end)
     }
 
     private func resolve(_ path: String, verb: String, in chain: LayerChain) throws -> MergedTree.Resolved {

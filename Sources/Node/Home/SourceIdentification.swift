@@ -9,6 +9,7 @@ internal import OCI
 internal import Peers
 internal import Ports
 internal import Records
+internal import Snapshots
 internal import Solver
 internal import Synchronization
 
@@ -101,7 +102,8 @@ struct SourceIdentification: Sendable {
 
     /// A tree that stays here until the solver knows of it; there is room for it first.
     ///
-    /// One that was here already may be collected at the very moment when it is found: then it is made once more.
+    /// One that was here already may be collected at the very moment when it is found, or have a damaged manifest: then it
+    /// is made once more.
     func kept(
         for reader: SourceReader, _ progress: @escaping OperationContext.Progress,
         _ make: () async throws -> LayerChain
@@ -109,7 +111,13 @@ struct SourceIdentification: Sendable {
         await disk.makeRoom()
         for _ in 0..<Self.findingsMax {
             let chain = try await disk.makingRoom(progress, for: make)
-            if reader.held.hold(chain.layers.map(\.id)) { return chain }
+            guard reader.held.hold(chain.layers.map(\.id)) else { continue }
+            do {
+                _ = try await contents.integrity.checking {
+                    try chain.layers.map { try contents.snapshots.manifest(of: $0.id) }
+                }
+                return chain
+            } catch is DamagedData { continue }
         }
         throw VertexFailure(
             "what was read of the source was removed from this node \(Self.findingsMax) times; try again")

@@ -61,6 +61,7 @@ extension Node: ClusterView {
             if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
             if flags.contains(.addressDoubtful) { conditions.append("address-doubtful") }
             if flags.contains(.draining) { conditions.append("draining") }
+            if flags.contains(.corruptionFound) { conditions.append("corruption-found") }
             if member.load.isDiskLow { conditions.append("disk-low") }
             if let fault = member.load.fault { conditions += ["unable", fault.condition] }
             if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
@@ -103,6 +104,12 @@ extension Node: ClusterView {
             guard let fault = member.load.fault else { continue }
             let reason = member.id == selfID ? executing.fitness.lack?.description : nil
             view.warnings.append("node \(member.name) gets no steps: \(reason ?? fault.description)")
+        }
+        if let damage = executing.integrity.recentDamage {
+            let count = executing.integrity.counts.found.values.reduce(0, +)
+            view.warnings.append(
+                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory. "
+                    + "Most recent: \(damage)")
         }
         for seed in view.seeds {
             if let error = seed.error { view.warnings.append("seed \(seed.name): \(error)") }

@@ -8,6 +8,13 @@ extension Node {
     /// Counts since the start.
     package var meters: Meters { executing.counters.meters }
 
+    /// Counts since the start: corrupt items by kind, results revoked because of them, and bytes read by the scrub.
+    package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
+        let counts = executing.integrity.counts
+        let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, counts.found[$0, default: 0]) }
+        return (Dictionary(uniqueKeysWithValues: found), counts.revoked, counts.scrubbedBytes)
+    }
+
     /// Spans that wait for the collector; nil without one.
     package var spans: SpanQueue? { settings.spans }
 

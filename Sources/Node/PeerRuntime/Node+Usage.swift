@@ -196,7 +196,9 @@ extension Node: LocalCache {
 
     /// What the node keeps for itself, which has limits of its own; a little is not worth a line.
     private func ownUsage() -> [CacheUsage] {
-        let names = ["records.sqlite", "records.sqlite-wal", "layer-blobs", "downloads", "history"]
+        let names = [
+            "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
+        ]
         let bytes = names.reduce(0) { $0 + DiskShare(of: "\(settings.root)/\($1)").bytes }
         guard bytes >= Self.ownBytesShown else { return [] }
         let created = KeptDirectory(path: settings.root + "/history").facts?.created ?? 0

@@ -113,6 +113,7 @@ package final class Node: Sendable {
         let store = try HistoryStore(
             root: stores.root + "/history",
             limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
+        store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
         let own = OwnHome(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
@@ -146,6 +147,7 @@ package final class Node: Sendable {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
         live.show(self)
+        if let damage = root.recordsDamage { executing.integrity.note(.records, damage) }
         builds.audience.fulfil(live)
         await keepDisk()
         await closePorts()
@@ -167,6 +169,9 @@ package final class Node: Sendable {
         jobs.start { [executing] in await executing.fitness.watch(report) }
         jobs.start { [weak self] in await self?.keepCopies() }
         jobs.start { [live] in await live.run() }
+        let scrubber = Scrubber(
+            executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)
+        jobs.start { await scrubber.run() }
         stores.snapshots.sweeper.begin()
         await discover()
         let addresses = await peers.seeds.lookUp()

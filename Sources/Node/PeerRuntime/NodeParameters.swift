@@ -54,6 +54,10 @@ package struct NodeParameters: Sendable {
     package var disk: DiskLimits
     /// Who has found a result, or made one, shows within this time that somebody needs it: a collection waits so long.
     package var settlingTime: Duration
+    /// Bytes per second that the background scrub reads at most; 0 turns it off.
+    package var scrubRate: Int64 = 16_000_000
+    /// Time after which the scrub verifies a layer or blob again.
+    package var scrubInterval = Duration.seconds(24 * 3_600)
     package var labels: [String: String]
     package var platforms: [Platform]
     package var registries: [String: RegistryHostConfiguration]

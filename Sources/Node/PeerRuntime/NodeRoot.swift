@@ -3,6 +3,7 @@ internal import ClusterKeys
 internal import ClusterModel
 internal import ContentStore
 internal import Executing
+internal import Glibc
 internal import Logging
 internal import Records
 internal import Snapshots
@@ -18,6 +19,8 @@ struct NodeRoot: Sendable {
     let bootID: UInt64
     let stores: NodeStores
     let ring: ClusterKeyRing
+    /// What was wrong with the record store, if it had to be replaced.
+    let recordsDamage: String?
 
     var path: String { stores.root }
 
@@ -36,9 +39,10 @@ struct NodeRoot: Sendable {
         if snapshots.droppedLayers > 0 {
             logger.notice("layers of another format were dropped", metadata: ["count": "\(snapshots.droppedLayers)"])
         }
+        let records: RecordStore
+        (records, recordsDamage) = try Self.openRecords(at: root + "/records.sqlite")
         stores = NodeStores(
-            root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"),
-            records: try RecordStore(path: root + "/records.sqlite"))
+            root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"), records: records)
         snapshots.learn(try stores.records.layerSizes())
         guard settings.keys.isSecret || Node.isLoopback(settings.bind.host) else {
             throw NodeError.publicBind(settings.bind)
@@ -47,5 +51,16 @@ struct NodeRoot: Sendable {
             keyFile: settings.keys, kept: root + "/keyring", now: UInt64(settings.startSeconds))
         try ring.keep(at: root + "/keyring")
         RootHistory(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
+    }
+
+    /// Opens the record store; a corrupt one is renamed and replaced, as it only holds what steps can produce again.
+    private static func openRecords(at path: String) throws -> (RecordStore, damage: String?) {
+        do throws(RecordStoreError) { return (try RecordStore(path: path), nil) } catch {
+            guard case .corrupt(_, let text) = error else { throw error }
+            // The journal first: it must never be applied to the new database.
+            for suffix in ["-wal", "-shm"] { unlink(path + suffix) }
+            guard rename(path, path + ".corrupt") == 0 else { throw error }
+            return (try RecordStore(path: path), "record store \(path): \(text); it was moved to \(path).corrupt")
+        }
     }
 }

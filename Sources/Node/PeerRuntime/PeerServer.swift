@@ -105,6 +105,7 @@ struct PeerServer: Sendable {
         case .prefetch: try await prefetch(stream)
         case .layer: try await layer(stream)
         case .blob: try await blob(stream)
+        case .corruption: try await corruption(stream, from: peer)
         case .image: try await executing.sharing.serve(stream)
         case .digests: try await digests.serve(stream)
         case .gossip: try await cluster.serveExchange(stream)
@@ -182,8 +183,9 @@ struct PeerServer: Sendable {
         var response = Peerbuild_Peer_V1_ContentResponse()
         let chain = try PeerMessage.chain(request.chain) ?? .scratch
         do {
-            response.digest = Data(try contents.digest(chain, selections).bytes)
-        } catch let error as SnapshotError {
+            response.digest = Data(
+                try await executing.integrity.checking { try contents.digest(chain, selections) }.bytes)
+        } catch let error where error is SnapshotError || error is DamagedData {
             // This node lacks the tree: the asker goes on to another holder.
             throw error
         } catch {
@@ -229,7 +231,18 @@ struct PeerServer: Sendable {
             return
         }
         let counters = executing.counters
-        try await LayerServer(of: snapshots).serve(id, on: stream) { counters.add(\.layerBytesServed, UInt64($0)) }
+        try await LayerServer(of: snapshots).serve(id, on: stream) {
+            counters.add(\.layerBytesServed, UInt64($0))
+        } onReadFailure: {
+            _ = try? await executing.integrity.verify([id])
+        }
+    }
+
+    /// Verifies what a peer says it received wrong bytes of, then acknowledges.
+    private func corruption(_ stream: any PeerStream, from peer: PeerID) async throws {
+        try await executing.integrity.verifyReported(try await pulled(stream), by: peer)
+        try await stream.send(Peerbuild_Peer_V1_PullRequest())
+        await stream.finish()
     }
 
     private func blob(_ stream: any PeerStream) async throws {

@@ -9,6 +9,7 @@ extension PeerService {
     var waitingMessage: [UInt8]? {
         switch self {
         case .layer, .blob: TransferMessage.waiting.encoded()
+        case .corruption: nil
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
             .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts,
             .times, .live:

@@ -1,5 +1,6 @@
 internal import ContentStore
 package import OCI
+internal import Records
 internal import Snapshots
 
 /// Checks the layers and blobs of a node, also while it runs.
@@ -8,10 +9,12 @@ package final class StoreVerification: Sendable {
     private let lock: RootLock?
     private let snapshots: SnapshotStore
     private let content: ContentStore
+    private let root: String
 
     /// - Throws: `StoreVerificationError` when what is damaged is to be set aside while a node runs on `root`,
     ///   `NodeError`, `SnapshotError` or `ContentStoreError` when it cannot be read.
     package init(root: String, settingAside: Bool) throws {
+        self.root = root
         try RootOwners(root: root).check()
         do {
             lock = try RootLock(root: root)
@@ -46,7 +49,11 @@ package final class StoreVerification: Sendable {
             throw error
         }
         guard snapshots.contains(layer) else { return [] }
-        if settingAside { try inspector.setAside(damages) }
+        if settingAside, !damages.isEmpty {
+            // The node revokes the results that were built on the layer at its next start.
+            try VerificationLog(in: RecordStore(path: root + "/records.sqlite")).scheduleRevocations(for: layer)
+            try inspector.setAside(damages)
+        }
         return damages.map(\.description)
     }
 

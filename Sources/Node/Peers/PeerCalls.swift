@@ -1,6 +1,7 @@
 package import CacheMap
 package import ClusterModel
 internal import Foundation
+package import Logging
 package import OCI
 package import Solver
 internal import SwiftProtobuf
@@ -70,6 +71,20 @@ package struct PeerCalls: Sendable {
         // Versions before this answer only say how many.
         guard answer.layers.isEmpty else { return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers) }
         return answer.leased == layers.count ? Set(layers) : []
+    }
+
+    /// Tells a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
+    ///
+    /// A failure is only logged: the holder's scrub finds the damage too.
+    package func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
+        let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
+        do {
+            _ = try await ask(.corruption, peer, request, Peerbuild_Peer_V1_PullRequest.self, Self.contentLimit)
+        } catch {
+            logger.info(
+                "cannot report corrupt data to its holder",
+                metadata: ["digest": "\(digest)", "node": "\(dialer.name(of: peer))", "error": "\(error)"])
+        }
     }
 
     private func ask<Answer: SwiftProtobuf.Message>(

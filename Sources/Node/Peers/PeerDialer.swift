@@ -6,6 +6,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case have, claim, offer, execute, export, session, content, layer, blob
     /// The same as `export`, for results with attestations.
     case attestedExport
+    /// Tells a holder that it sent wrong bytes for a layer or blob; it answers once it has verified its copy.
+    case corruption
     /// Fetches a tree that a later step will read.
     case prefetch
     /// Keeps layers that somebody is coming for.
@@ -43,6 +45,7 @@ package enum PeerService: String, Sendable, CaseIterable {
     var priority: StreamPriority {
         switch self {
         case .layer, .blob, .image: .pull
+        case .corruption: .control
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts, .times,
             .live:

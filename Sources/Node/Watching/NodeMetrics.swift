@@ -95,5 +95,12 @@ struct NodeMetrics: Sendable {
         }
         text.add("peerbuild_collection_seconds", "Time that collections of the disk took.", [([:], meters.collections)])
         text.add("peerbuild_collection_freed_bytes_total", "Bytes that collections freed.", meters.collectedBytes)
+        let integrity = node.integrityCounts
+        text.add(
+            "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind", integrity.found)
+        text.add(
+            "peerbuild_corruption_revoked_total", "Cache keys revoked because their steps read corrupt data.",
+            integrity.revoked)
+        text.add("peerbuild_scrub_bytes_total", "Bytes that the background scrub verified.", integrity.scrubbedBytes)
     }
 }

@@ -54,6 +54,7 @@ struct ConfigurationFile {
             case "registry": readRegistries(value)
             case "cdi": readDevices(value)
             case "transfer": section(value, [key], ["rate-limit": .rateLimit, "max-serving": .servingMax])
+            case "scrub": section(value, [key], ["rate": .scrubRate, "interval": .scrubInterval])
             case "history": section(value, [key], ["maxAge": .historyAge, "maxEntries": .historyEntries])
             case "cluster":
                 section(

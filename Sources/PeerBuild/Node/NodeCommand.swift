@@ -30,6 +30,9 @@ struct NodeCommand: AsyncParsableCommand {
     var drainTimeout: String?
     @Option(help: "Nodes that keep each result worth keeping, 1 to 8 (default 1).") var minCopies: String?
     @Option(help: "Run time from which a step's result is worth keeping (default 10s).") var minCopiesCost: String?
+    @Option(help: "Bytes per second that the background scrub reads; 0 turns it off (default 16MB).")
+    var scrubRate: String?
+    @Option(help: "Time after which the scrub verifies stored data again (default 24h).") var scrubInterval: String?
     @Option(help: "File with the cluster's key, mode 0600; see keygen.") var clusterKeyFile: String?
     @Option(help: "Name of the cluster; nodes of other names are ignored (default: default).") var clusterName: String?
     @Option(help: "Largest packet of gossip in bytes, 512 to 8900 (default 1200).") var packetLimit: String?
@@ -101,6 +104,7 @@ struct NodeCommand: AsyncParsableCommand {
         let single: [(NodeSettings.Key, String?)] = [
             (.name, name), (.root, root), (.bind, bind), (.keyGrace, keyGrace), (.clusterKeyFile, clusterKeyFile),
             (.http, http), (.pageURL, pageUrl),
+            (.scrubRate, scrubRate), (.scrubInterval, scrubInterval),
             (.drainLimit, drainTimeout), (.copiesMin, minCopies), (.copiedCostMin, minCopiesCost),
             (.clusterName, clusterName), (.slots, slots), (.logLevel, logLevel), (.logFormat, logFormat),
             (.authority, authority), (.certificate, certificate), (.key, key), (.runtime, runtime),

@@ -41,6 +41,8 @@ extension NodeConfiguration {
         if let packetLimit { parameters.packetLimit = packetLimit }
         parameters.transferRateMax = rateLimit
         parameters.servedTransfersMax = servingMax
+        if let rate = scrub.rate { parameters.scrubRate = rate }
+        if let interval = scrub.interval { parameters.scrubInterval = interval }
         if let historySeconds { parameters.historyAge = .seconds(historySeconds) }
         if let historyEntries { parameters.historyEntries = historyEntries }
         parameters.slots = slots ?? ProcessInfo.processInfo.activeProcessorCount

@@ -63,6 +63,8 @@ struct NodeConfiguration: Sendable, Hashable {
     var rateLimit: Int?
     /// Streams of content that are served to peers at once; nil is the default.
     var servingMax: Int?
+    /// Limits of the background scrub.
+    var scrub = ScrubSettings()
     /// Seconds for which a build's record is kept at least; nil is the default.
     var historySeconds: Int?
     /// Longest age of records: ten years.

@@ -184,6 +184,7 @@ extension NodeSettings {
                 }
             }
             readTransfer(&result)
+            result.scrub = ScrubSettings(settings, faults: &faults)
             readHistory(&result)
         }
 

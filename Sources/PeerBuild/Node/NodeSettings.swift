@@ -34,6 +34,8 @@ struct NodeSettings: Sendable {
         case keyGrace = "key-grace"
         case rateLimit = "transfer-rate-limit"
         case servingMax = "transfer-max-serving"
+        case scrubRate = "scrub-rate"
+        case scrubInterval = "scrub-interval"
         case provenanceDirectory = "provenance-env-dir"
         case historyAge = "history-max-age"
         case historyEntries = "history-max-entries"

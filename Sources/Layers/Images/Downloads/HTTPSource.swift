@@ -58,7 +58,7 @@ package final class HTTPSource: Sendable {
         let question = HTTPCache.question(url, attributes)
         let known = answers.withLock { answers in sessions.compactMap { answers[$0, question] }.first }
         let entry: HTTPCache.Entry
-        if let known, content.contains(known.digest) {
+        if let known, try await content.hasIntact(known.digest) {
             entry = known
         } else {
             entry = try await current(url, attributes, context)
@@ -102,7 +102,8 @@ package final class HTTPSource: Sendable {
     ) async throws -> HTTPCache.Entry {
         let upload = Self.uploadPath(url)
         let key = upload == nil ? HTTPCache.key(url, attributes) : HTTPCache.question(url, attributes)
-        let known = cache.entry(for: key).flatMap { content.contains($0.digest) ? $0 : nil }
+        var known = cache.entry(for: key)
+        if let digest = known?.digest, try await !content.hasIntact(digest) { known = nil }
         if let upload {
             // The client can send it once only, and a build reads it more than once.
             if let known { return known }
@@ -112,8 +113,8 @@ package final class HTTPSource: Sendable {
         }
         // Public bytes that a checksum names are the same however they are to lie in the tree.
         for entry in [known, cache.entry(for: HTTPCache.question(url, attributes))].compactMap(\.self)
-        where entry.isPublic == true && entry.digest == attributes.checksum && content.contains(entry.digest) {
-            return entry
+        where entry.isPublic == true && entry.digest == attributes.checksum {
+            if try await content.hasIntact(entry.digest) { return entry }
         }
         var request = HTTPRequest(url: url)
         request.acceptsGzip = true

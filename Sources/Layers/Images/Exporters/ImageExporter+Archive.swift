@@ -42,8 +42,10 @@ extension ImageExporter {
         }
     }
 
-    /// Fetches base layers' blobs that are not here, before the first byte goes to the client.
-    private func requireAll(_ image: AssembledImage) async throws {
+    /// Verifies the image's blobs and fetches those that are missing or damaged, before the first byte goes to the client.
+    ///
+    /// - Throws: `ExportError.missingBlob` when no peer and no registry has one; `assemble` packs its layer again.
+    package func requireAll(_ image: AssembledImage) async throws {
         let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in
             all.merge(part.origins) { first, _ in first }
         }

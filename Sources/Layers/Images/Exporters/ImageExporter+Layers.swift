@@ -39,7 +39,9 @@ extension ImageExporter {
     /// The bytes of a blob that `provider` has, by way of this node's disk.
     package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> BlobSource {
         let loader = ImageLoader(content: content, snapshots: snapshots, index: index)
-        try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
+        if try await !content.hasIntact(blob.digest) {
+            try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
+        }
         let reader = try content.reader(of: blob.digest)
         return BlobSource(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
     }

@@ -5,6 +5,7 @@ internal import OCI
 package import Ports
 package import Registry
 internal import Snapshots
+internal import Synchronization
 internal import Telemetry
 
 /// Makes images of results, on the node that holds their layers (exporters `image`, `oci` and `docker`).
@@ -26,6 +27,7 @@ package struct ImageExporter: Sendable {
     let credentials: any CredentialSource
     let blobFetcher: BlobFetcher?
     let progress: OperationContext.Progress
+    private let verified = VerifiedBlobs()
 
     /// Makes an exporter for one client.
     ///
@@ -157,9 +159,14 @@ package struct ImageExporter: Sendable {
 
     private static func nonEmpty(_ values: [String: String]) -> [String: String]? { values.isEmpty ? nil : values }
 
-    /// Makes a blob of the image be in the content store: from a peer, or from a registry that it came from.
+    /// Ensures that the content store has a verified copy of a blob: from a peer, or from a registry that it came from.
     func require(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
-        if content.contains(blob.digest) { return }
+        if verified.digests.withLock({ $0.contains(blob.digest) }), content.contains(blob.digest) { return }
+        if try await !content.hasIntact(blob.digest) { try await fetch(blob, origins: origins) }
+        verified.digests.withLock { _ = $0.insert(blob.digest) }
+    }
+
+    private func fetch(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
         if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) { return }
         let loader = ImageLoader(content: content, snapshots: snapshots, index: index)
         var failure: (any Error)?
@@ -178,4 +185,9 @@ package struct ImageExporter: Sendable {
         }
         throw failure ?? ExportError.missingBlob(blob.digest)
     }
+}
+
+/// The blobs that one export has verified, so that it reads none of them twice for that.
+private final class VerifiedBlobs: Sendable {
+    let digests = Mutex<Set<Digest>>([])
 }

@@ -7,7 +7,8 @@ package import OCI
 /// Remembers which blob a layer is, so that nothing is pulled, unpacked or compressed twice.
 ///
 /// One small file an entry below `directory`, replaced atomically; losing any costs only time. What an entry names may
-/// have been collected since: callers check that before they rely on it.
+/// have been collected since: callers check that before they rely on it. A file is the digest of its JSON followed by that
+/// JSON, and counts as absent if they do not match.
 package final class LayerBlobIndex: Sendable {
     /// A layer in one packing.
     package struct Packed: Sendable, Hashable, Codable {
@@ -75,11 +76,14 @@ package final class LayerBlobIndex: Sendable {
 
     private func read<Value: Decodable>(_ name: String) -> Value? {
         guard let data = FileManager.default.contents(atPath: directory + "/" + name) else { return nil }
-        return try? JSONDecoder().decode(Value.self, from: data)
+        let json = Data(data.dropFirst(Digest.byteCount))
+        guard data.starts(with: Digest.of(json).bytes) else { return nil }
+        return try? JSONDecoder().decode(Value.self, from: json)
     }
 
     private func write(_ value: some Encodable, to name: String) throws {
-        let data = try JSONEncoder().encode(value)
+        let json = try JSONEncoder().encode(value)
+        let data = Data(Digest.of(json).bytes) + json
         try data.write(to: URL(fileURLWithPath: directory + "/" + name), options: .atomic)
     }
 }

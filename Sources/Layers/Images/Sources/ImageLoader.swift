@@ -122,11 +122,8 @@ package struct ImageLoader: Sendable {
 
     /// A document from the content store, or else from `provider`, and in the content store afterwards.
     func document(_ descriptor: Descriptor, from provider: any BlobProvider) async throws -> [UInt8] {
-        if content.contains(descriptor.digest) {
-            let bytes = try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
-            if Digest.of(bytes) == descriptor.digest { return bytes }
-            // Damaged on this disk: the provider has it.
-            try content.delete(descriptor.digest)
+        if try await content.hasIntact(descriptor.digest) {
+            return try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
         }
         let bytes = try await provider.document(descriptor, bytesMax: Self.documentBytesMax)
         try content.put(bytes, expected: descriptor.digest)
@@ -242,8 +239,7 @@ package struct ImageLoader: Sendable {
             layer = try await LayerArchives(of: snapshots).importLayer(tar: reader, over: chain, diffID: diffID)
         } catch {
             try Task.checkCancellation()
-            guard try await BlockingThread.run({ try reader.damage() }) != nil else { throw error }
-            try content.delete(reader)
+            guard try await !content.hasIntact(blob.digest) else { throw error }
             try await fetch()
             let fresh = try content.reader(of: blob.digest)
             layer = try await LayerArchives(of: snapshots).importLayer(tar: fresh, over: chain, diffID: diffID)

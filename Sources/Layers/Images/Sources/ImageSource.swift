@@ -74,7 +74,7 @@ package final class ImageSource: Sendable {
             let access = access(reference, credentials, progress)
             let found = try await access.repository.blob(blob)
             let host = reference.host
-            if loader.content.contains(blob), await resolutions.hasGiven(host, blob) { return }
+            if try await loader.content.hasIntact(blob), await resolutions.hasGiven(host, blob) { return }
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
             await resolutions.setGiven(host, blob)
         }
@@ -210,7 +210,7 @@ package final class ImageSource: Sendable {
 
     /// The manifest or index with that digest, from here, from a peer, or from the registry.
     private func document(_ digest: Digest, _ access: Access) async throws -> Descriptor {
-        if !loader.content.contains(digest) {
+        if try await !loader.content.hasIntact(digest) {
             // Whatever document it is, its digest is enough to have it.
             let unknown = Descriptor(
                 mediaType: MediaType.ociIndex, digest: digest, size: Int64(ImageLoader.documentBytesMax))

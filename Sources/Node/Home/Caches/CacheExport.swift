@@ -78,6 +78,8 @@ struct CacheExport: Sendable {
         let own = try await layers.write(
             Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, progress: progress)
         let outside = try await passOn(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
+        // A holder that found damage while it packed may have revoked some of these results.
+        try await build.checkCurrent(trees)
         // A tree with a layer that nobody has any more is left out.
         let config = draft(entries) { chain in
             let digests = chain.layers.compactMap { own[$0.id]?.digest }

@@ -1,3 +1,4 @@
+internal import Executing
 internal import Images
 internal import OCI
 internal import Ports
@@ -62,9 +63,16 @@ struct CacheExports: Sendable {
 
     private func run(_ destination: CacheDestination, _ result: BuildResult) async throws -> [String: String] {
         try await build.progress.around(destination.title) { vertex in
-            try await export.write(try await build.trees(of: result), to: destination) {
-                [progress = build.progress] id, name, current, total, done in
-                progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+            try await DamagedData.retrying { isRetry in
+                let held = HeldLayers(node.snapshots)
+                defer { held.release() }
+                var trees = try await build.trees(of: result)
+                // Replaces the layers that were quarantined, which would otherwise be left out.
+                if isRetry { trees = try await build.fetch(trees, in: held) }
+                return try await export.write(trees, to: destination) {
+                    [progress = build.progress] id, name, current, total, done in
+                    progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+                }
             }
         }
     }

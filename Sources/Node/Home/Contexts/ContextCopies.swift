@@ -88,9 +88,11 @@ package final class ContextCopies: Sendable {
 
     /// Fills the empty `path` with the files of the copy that some node has, if one does.
     ///
-    /// `progress` shows what the build waits for.
-    func bring(_ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress) async {
-        guard let (layer, holder) = await find(directory) else { return }
+    /// `progress` shows what the build waits for. Returns the layer of the copy; nil when there is none.
+    func bring(
+        _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
+    ) async -> Digest? {
+        guard let (layer, holder) = await find(directory) else { return nil }
         let held = HeldLayers(snapshots)
         defer { held.release() }
         let reading = TreeReading(
@@ -105,9 +107,11 @@ package final class ContextCopies: Sendable {
             }
             TreeLinks.make(of: snapshots.contentPath(of: layer.id), in: path)
             snapshots.noteLinks(to: layer.id)
+            return layer.id
         } catch {
             // The client has it all.
             logger.debug("a copy of a client's directory did not come", metadata: ["error": "\(error)"])
+            return nil
         }
     }
 

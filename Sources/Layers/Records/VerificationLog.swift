@@ -1,0 +1,146 @@
+package import CacheMap
+package import OCI
+internal import Synchronization
+
+/// Records when stored data was last verified, and which steps have read a layer since then.
+///
+/// Its tables are part of the record store's database. Most writes are not synced: they share the write-ahead log with
+/// the records, so the synced commit of a step's record also makes the step's reads durable.
+package struct VerificationLog: Sendable {
+    /// Reads that are kept; only a node without a scrub reaches this, and drops the oldest.
+    private static let readsMax: Int64 = 1_000_000
+    private static let schema = [
+        """
+        CREATE TABLE IF NOT EXISTS unverified_reads (
+            sequence INTEGER PRIMARY KEY AUTOINCREMENT, layer BLOB NOT NULL, key BLOB NOT NULL, UNIQUE (layer, key))
+        """,
+        "CREATE TABLE IF NOT EXISTS verifications (digest BLOB PRIMARY KEY, time INTEGER NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE IF NOT EXISTS pending_revocations (key BLOB PRIMARY KEY) WITHOUT ROWID",
+    ]
+
+    private let store: RecordStore
+
+    /// Opens the log in `store`, and creates its tables if they do not exist.
+    package init(in store: RecordStore) throws(RecordStoreError) {
+        self.store = store
+        try write(Self.schema.map { ($0, []) })
+    }
+
+    // MARK: Reads
+
+    /// Records that the step with these keys has finished reading `layers`.
+    package func noteReads(of layers: [Digest], by keys: [CacheKey]) throws(RecordStoreError) {
+        let insert = "INSERT OR REPLACE INTO unverified_reads (layer, key) VALUES (?, ?)"
+        try write(layers.flatMap { layer in keys.map { (insert, [.blob(layer.bytes), .blob($0.digest.bytes)]) } })
+    }
+
+    /// The sequence number of the latest read; take it before a verification starts.
+    package func lastRead() throws(RecordStoreError) -> Int64 {
+        guard case .integer(let last)? = try store.rows("SELECT max(sequence) FROM unverified_reads").first?.first
+        else { return 0 }
+        return last
+    }
+
+    /// The keys of the steps that have read `layer` since it was last verified.
+    package func readers(of layer: Digest) throws(RecordStoreError) -> [CacheKey] {
+        try digests("SELECT key FROM unverified_reads WHERE layer = ?", [.blob(layer.bytes)]).map(CacheKey.init)
+    }
+
+    /// The layers that steps have read since they were last verified.
+    package func layersWithReaders() throws(RecordStoreError) -> [Digest] {
+        try digests("SELECT DISTINCT layer FROM unverified_reads")
+    }
+
+    /// The unverified inputs of the steps that created `layer`: those whose results have it and that did not read it.
+    package func sources(of layer: Digest) throws(RecordStoreError) -> [Digest] {
+        try digests(
+            """
+            SELECT DISTINCT layer FROM unverified_reads
+            WHERE key IN (SELECT key FROM record_layers WHERE layer = ?1)
+            AND key NOT IN (SELECT key FROM unverified_reads WHERE layer = ?1)
+            """, [.blob(layer.bytes)])
+    }
+
+    // MARK: Verifications
+
+    /// Records that layers or blobs were intact at `time` (Unix seconds), which clears their reads up to `lastRead`.
+    package func noteVerified(_ digests: [Digest], at time: Int64, lastRead: Int64) throws(RecordStoreError) {
+        try write(
+            digests.flatMap { digest -> [Statement] in
+                let name = SQLiteConnection.Value.blob(digest.bytes)
+                return [
+                    ("INSERT OR REPLACE INTO verifications VALUES (?, ?)", [name, .integer(time)]),
+                    ("DELETE FROM unverified_reads WHERE layer = ? AND sequence <= ?", [name, .integer(lastRead)]),
+                ]
+            })
+    }
+
+    /// When each layer and blob was last verified, in Unix seconds.
+    package func verificationTimes() throws(RecordStoreError) -> [Digest: Int64] {
+        var times: [Digest: Int64] = [:]
+        for row in try store.rows("SELECT digest, time FROM verifications") {
+            guard case .blob(let bytes) = row[0], let digest = Digest(bytes: bytes), case .integer(let time) = row[1]
+            else { continue }
+            times[digest] = time
+        }
+        return times
+    }
+
+    /// Deletes what is recorded about data that the node no longer has, and the oldest reads beyond the limit.
+    package func forget(_ digests: [Digest]) throws(RecordStoreError) {
+        let oldest = try lastRead() - Self.readsMax
+        try write(
+            digests.flatMap { digest -> [Statement] in
+                [
+                    ("DELETE FROM verifications WHERE digest = ?", [.blob(digest.bytes)]),
+                    ("DELETE FROM unverified_reads WHERE layer = ?", [.blob(digest.bytes)]),
+                ]
+            } + [("DELETE FROM unverified_reads WHERE sequence < ?", [.integer(oldest)])])
+    }
+
+    // MARK: Revocations
+
+    /// Durably marks the results of all readers of a damaged layer as due for revocation.
+    package func scheduleRevocations(for layer: Digest) throws(RecordStoreError) {
+        let name = SQLiteConnection.Value.blob(layer.bytes)
+        try store.changing { (connection) throws(RecordStoreError) in
+            try connection.run(
+                "INSERT OR IGNORE INTO pending_revocations SELECT key FROM unverified_reads WHERE layer = ?", [name])
+            try connection.run("DELETE FROM unverified_reads WHERE layer = ?", [name])
+        }
+    }
+
+    /// The keys whose revocation was scheduled and has not finished.
+    package func pendingRevocations() throws(RecordStoreError) -> [CacheKey] {
+        try digests("SELECT key FROM pending_revocations").map(CacheKey.init)
+    }
+
+    /// Records that these keys have been revoked.
+    package func finishRevocations(of keys: [CacheKey]) throws(RecordStoreError) {
+        try write(keys.map { ("DELETE FROM pending_revocations WHERE key = ?", [.blob($0.digest.bytes)]) })
+    }
+
+    // MARK: SQL
+
+    private typealias Statement = (sql: String, values: [SQLiteConnection.Value])
+
+    /// Runs the statements as one transaction that does not wait for the disk.
+    private func write(_ statements: [Statement]) throws(RecordStoreError) {
+        guard !statements.isEmpty else { return }
+        try store.state.withLock { (state) throws(RecordStoreError) in
+            let connection = state.connection
+            try connection.withoutSync { () throws(RecordStoreError) in
+                try connection.transaction { () throws(RecordStoreError) in
+                    for (sql, values) in statements { try connection.run(sql, values) }
+                }
+            }
+        }
+    }
+
+    private func digests(_ sql: String, _ values: [SQLiteConnection.Value] = []) throws(RecordStoreError) -> [Digest] {
+        try store.rows(sql, values).compactMap { row in
+            guard case .blob(let bytes)? = row.first else { return nil }
+            return Digest(bytes: bytes)
+        }
+    }
+}

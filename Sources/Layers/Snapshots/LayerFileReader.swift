@@ -1,0 +1,142 @@
+internal import ContentStore
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// Reads the files of a stored layer and verifies each chunk before it passes it on; for one thread.
+final class LayerFileReader {
+    /// Errors that mean that a stored file is missing, has another type or cannot be read back.
+    private static let damageCodes = [ENOENT, ENOTDIR, EISDIR, ELOOP, ENXIO, EIO, EBADMSG, EUCLEAN]
+
+    let root: FileDescriptor
+    private let layer: Digest
+    private let checksums: ChecksumCache
+    private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
+    /// The directory that was opened last: consecutive entries share it.
+    private var parent: (path: ArraySlice<UInt8>, directory: FileDescriptor)?
+
+    init(_ layer: Digest, in store: SnapshotStore) throws(SnapshotError) {
+        do { root = try FileDescriptor.directory(store.contentPath(of: layer)) } catch {
+            throw Self.asDamage(error, of: layer)
+        }
+        self.layer = layer
+        checksums = store.checksums
+    }
+
+    deinit { buffer.deallocate() }
+
+    /// Turns an error that indicates damage into `.corruptLayer`; other errors stay as they are.
+    static func asDamage(_ error: SnapshotError, of layer: Digest) -> SnapshotError {
+        guard case .system(_, _, let code) = error, damageCodes.contains(code) else { return error }
+        return .corruptLayer(layer, "\(error)")
+    }
+
+    /// The open parent directory of `path`, and the last component.
+    func locate(_ path: [UInt8]) throws(SnapshotError) -> (directory: FileDescriptor, name: ArraySlice<UInt8>) {
+        let (parentPath, name) = split(path)
+        if let parent, parent.path == parentPath { return (parent.directory, name) }
+        let directory = try root.directory(beneath: parentPath)
+        parent = (parentPath, directory)
+        return (directory, name)
+    }
+
+    func open(_ path: [UInt8]) throws(SnapshotError) -> FileDescriptor {
+        do {
+            let (directory, name) = try locate(path)
+            return try directory.file(beneath: name, O_RDONLY | O_NONBLOCK)
+        } catch {
+            throw Self.asDamage(error, of: layer)
+        }
+    }
+
+    /// Passes the bytes in `range` of a file to `sink`; holes are not read.
+    ///
+    /// - Throws: `.corruptLayer` before any wrong byte is passed on; what `sink` throws.
+    func read(
+        _ path: [UInt8], size: Int64, content: ChunkedContent, range: Range<Int64>,
+        to sink: (UnsafeRawBufferPointer) throws -> Void
+    ) throws {
+        guard !range.isEmpty else { return }
+        let file = try open(path)
+        var offset: Int64 = 0
+        for piece in content.allPieces(size: size) {
+            defer { offset += piece.length }
+            let (start, end) = (max(offset, range.lowerBound), min(offset + piece.length, range.upperBound))
+            guard start < end else { continue }
+            if let digest = piece.digest {
+                let bytes = try chunk(digest, length: Int(piece.length), at: offset, of: file, path)
+                try sink(UnsafeRawBufferPointer(rebasing: bytes[Int(start - offset)..<Int(end - offset)]))
+                continue
+            }
+            buffer.initializeMemory(as: UInt8.self, repeating: 0)
+            for position in stride(from: start, to: end, by: buffer.count) {
+                try sink(UnsafeRawBufferPointer(rebasing: buffer[..<Int(min(Int64(buffer.count), end - position))]))
+            }
+        }
+    }
+
+    /// The verified bytes of a chunk; valid until the next call.
+    func chunk(
+        _ digest: Digest, length: Int, at offset: Int64, of file: FileDescriptor, _ path: [UInt8]
+    ) throws(SnapshotError) -> UnsafeRawBufferPointer {
+        let bytes = try fill(length, at: offset, of: file, path)
+        guard checksums.matches(bytes, digest) else {
+            throw .corruptLayer(layer, "\(display(path)): its content differs in the chunk at byte \(offset)")
+        }
+        return bytes
+    }
+
+    /// Checks that a range of a file has only zeros; the file system may or may not store it as a hole.
+    func verifyHole(_ range: Range<Int64>, of file: FileDescriptor, _ path: [UInt8]) throws(SnapshotError) {
+        var position = range.lowerBound
+        while position < range.upperBound {
+            let data = try FileContent.nextData(of: file.number, from: position, size: range.upperBound, path)
+            for start in stride(from: data.lowerBound, to: data.upperBound, by: buffer.count) {
+                let bytes = try fill(Int(min(Int64(buffer.count), data.upperBound - start)), at: start, of: file, path)
+                // All bytes are zero if the first is and each equals its successor.
+                guard let base = bytes.baseAddress, bytes[0] == 0, memcmp(base, base + 1, bytes.count - 1) == 0 else {
+                    throw .corruptLayer(layer, "\(display(path)): \(LayerDamage.Kind.hole.rawValue)")
+                }
+            }
+            position = data.upperBound
+        }
+    }
+
+    private func fill(
+        _ length: Int, at offset: Int64, of file: FileDescriptor, _ path: [UInt8]
+    ) throws(SnapshotError) -> UnsafeRawBufferPointer {
+        var done = 0
+        while done < length {
+            let rest = UnsafeMutableRawBufferPointer(
+                start: buffer.baseAddress?.advanced(by: done), count: length - done)
+            let count: Int
+            do { count = try file.read(into: rest, at: offset + Int64(done), display(path)) } catch {
+                throw Self.asDamage(error, of: layer)
+            }
+            guard count > 0 else { throw .corruptLayer(layer, "\(display(path)) is too short") }
+            done += count
+        }
+        return UnsafeRawBufferPointer(start: buffer.baseAddress, count: length)
+    }
+}
+
+extension ChunkedContent {
+    /// The chunks and holes of a file of `size` bytes, including the single chunk of a small file.
+    func allPieces(size: Int64) -> [Piece] {
+        pieces.isEmpty && size > 0 ? [Piece(digest: digest, length: size)] : pieces
+    }
+}
+
+extension ChecksumCache {
+    /// Wraps a hash function so that the checksum of everything that it hashes is stored.
+    func recording(_ hash: @escaping ContentCutter.HashRanges) -> ContentCutter.HashRanges {
+        { [self] bytes, ranges in
+            let digests = hash(bytes, ranges)
+            for (range, digest) in zip(ranges, digests) {
+                insert(UnsafeRawBufferPointer(rebasing: bytes[range]), for: digest)
+            }
+            return digests
+        }
+    }
+}

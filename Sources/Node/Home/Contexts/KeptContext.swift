@@ -1,0 +1,61 @@
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// The directory of a kept build context, with the layer against which its files are checked.
+///
+/// A client does not resend a file whose metadata is unchanged. Without the digests in that layer's manifest, a damaged
+/// file would be hashed again and taken for the client's.
+struct KeptContext {
+    private static let attribute = UserNamespace.notePrefix + "layer"
+
+    let path: String
+
+    /// The layer that the directory was last imported as, or copied from; it survives a restart.
+    var baseline: Digest? {
+        let value = try? ExtendedAttributes.value(
+            of: Array(Self.attribute.utf8CString), at: Array(path.utf8CString), shown: path)
+        return value.flatMap { Digest(bytes: $0) }
+    }
+
+    func setBaseline(_ layer: Digest) throws {
+        try ExtendedAttributes.set(Self.attribute, to: layer.bytes, at: Array(path.utf8CString), shown: path)
+    }
+
+    /// Deletes all files and the baseline, so that the client sends everything.
+    func clear() throws {
+        if let failure = FileTree.remove(path) { throw failure }
+        guard mkdir(path, 0o755) == 0 else { throw SystemError("mkdir", path, code: errno) }
+    }
+
+    /// Deletes files, so that the client sends them again.
+    func remove(_ files: [LayerEntry]) throws {
+        let root = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
+        for file in files where unlinkat(root.number, file.path.map { CChar(bitPattern: $0) } + [0], 0) != 0 {
+            throw SystemError("unlinkat", path + file.displayPath, code: errno)
+        }
+    }
+
+    /// The files of `new` whose content differs from that in `old` although size and time are equal, with their hard links.
+    static func suspects(in new: LayerManifest, since old: LayerManifest) -> [LayerEntry] {
+        var suspects: [LayerEntry] = []
+        var paths: Set<[UInt8]> = []
+        var index = 0
+        for entry in new.entries {
+            if case .hardlink(let target) = entry.kind, paths.contains(target) { suspects.append(entry) }
+            guard case .file(let size, let content) = entry.kind else { continue }
+            while index < old.entries.count, old.entries[index].path != entry.path,
+                old.entries[index].path.lexicographicallyPrecedes(entry.path)
+            {
+                index += 1
+            }
+            guard index < old.entries.count, case .file(size, let before) = old.entries[index].kind, before != content,
+                old.entries[index].path == entry.path, old.entries[index].modified == entry.modified
+            else { continue }
+            suspects.append(entry)
+            paths.insert(entry.path)
+        }
+        return suspects
+    }
+}
