@@ -7,6 +7,7 @@ internal import Peers
 internal import Ports
 internal import Records
 internal import Snapshots
+internal import Solver
 internal import Synchronization
 internal import Tasks
 
