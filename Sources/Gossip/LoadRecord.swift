@@ -16,8 +16,10 @@ package struct LoadRecord: Hashable, Sendable {
     /// Bytes that the node's file system still takes.
     package var diskFree: UInt64 = 0
     package var flags: Flags = []
-    /// Which of the platforms in the member's metadata runs natively.
+    /// Which of the platforms in the member's metadata runs natively; below 128.
     package var platform: UInt8 = 0
+    /// Whether the member has recently found corrupt data in its store; the top bit of the platform's byte.
+    package var hasFoundCorruption = false
     /// Short hash of the keys that the member's keyring holds: shows when a new key has reached all.
     package var keySet: UInt16 = 0
     /// Grows with each change within a boot, modulo 65,536; set by `Membership`.
@@ -36,8 +38,6 @@ package struct LoadRecord: Hashable, Sendable {
         package static let udpBlocked = Flags(rawValue: 4)
         /// It believes that the address which it advertises does not lead to it.
         package static let addressDoubtful = Flags(rawValue: 8)
-        /// It has recently found corrupt data in its store.
-        package static let corruptionFound = Flags(rawValue: 128)
         /// These the membership sets itself; what a caller puts there is ignored.
         static let own: Flags = [.draining, .stalled, .udpBlocked, .addressDoubtful]
         /// Three bits that hold a `NodeFault`.
@@ -77,6 +77,7 @@ package struct LoadRecord: Hashable, Sendable {
     func isNews(after other: LoadRecord) -> Bool {
         loadClass != other.loadClass || slots != other.slots || running != other.running || queued != other.queued
             || flags != other.flags || platform != other.platform || keySet != other.keySet
+            || hasFoundCorruption != other.hasFoundCorruption
     }
 
     /// Whether this record is newer than `other` of the same boot (serial numbers, RFC 1982).
@@ -115,7 +116,7 @@ package struct LoadRecord: Hashable, Sendable {
         writer.append(LogScale.encode(memoryFree / Self.sizeUnit))
         writer.append(LogScale.encode(diskFree / Self.sizeUnit))
         writer.append(flags.rawValue)
-        writer.append(platform)
+        writer.append(min(platform, 0x7F) | (hasFoundCorruption ? 0x80 : 0))
         writer.append(keySet)
     }
 
@@ -128,7 +129,8 @@ package struct LoadRecord: Hashable, Sendable {
         memoryFree = LogScale.decode(try reader.read()) * Self.sizeUnit
         diskFree = LogScale.decode(try reader.read()) * Self.sizeUnit
         flags = Flags(rawValue: try reader.read())
-        platform = try reader.read()
+        let byte: UInt8 = try reader.read()
+        (platform, hasFoundCorruption) = (byte & 0x7F, byte & 0x80 != 0)
         keySet = try reader.read()
     }
 }

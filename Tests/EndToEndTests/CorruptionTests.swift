@@ -4,7 +4,7 @@ internal import Testing
 /// Builds after files below a node's root directory were damaged.
 extension EndToEnd {
     @Suite struct Corruption {
-        private let content = DamagedCluster.content
+        private let content = DamagedCluster.content("f")
 
         /// A second step that reads the file `name`, and a last stage that has only that step's output.
         private func reader(of name: String) -> String {
@@ -21,7 +21,9 @@ extension EndToEnd {
                 for (number, (type, damage)) in cases.enumerated() {
                     let context = try await test.make("f\(number)", at: a)
                     try test.damage(test.stored("f\(number)", at: a), damage)
-                    #expect(try await test.export("f\(number)", of: context, at: a, as: type) == content, "\(type)")
+                    #expect(
+                        try await test.export("f\(number)", of: context, at: a, as: type)
+                            == DamagedCluster.content("f\(number)"), "\(type)")
                     #expect(test.quarantined(at: a) == number + 1, "\(type) \(damage): \(a.log)")
                 }
                 #expect(try await test.cluster.executions() == 2 * cases.count)
@@ -49,7 +51,7 @@ extension EndToEnd {
                 let replicated = try await test.make("r", at: a)
                 let run = try await test.export("run-r", of: replicated, at: b)
                 try test.damage(test.stored("r", at: a))
-                #expect(try await test.export("r", of: replicated, at: a) == content)
+                #expect(try await test.export("r", of: replicated, at: a) == DamagedCluster.content("r"))
                 #expect(try await test.export("run-r", of: replicated, at: a) == run)
                 try await eventually("b shows the condition of a") {
                     try await b.status().members.map { $0.conditions.contains("corruption-found") } == [true, false]
@@ -60,7 +62,9 @@ extension EndToEnd {
                 for (number, (type, damage)) in cases.enumerated() {
                     let context = try await test.make("f\(number)", at: a)
                     try test.damage(test.stored("f\(number)", at: a), damage)
-                    #expect(try await test.export("f\(number)", of: context, at: b, as: type) == content)
+                    #expect(
+                        try await test.export("f\(number)", of: context, at: b, as: type)
+                            == DamagedCluster.content("f\(number)"))
                     #expect(test.quarantined(at: a) == number + 2, "\(type) \(damage): \(a.log)")
                 }
                 #expect(test.quarantined(at: b) == 0)
@@ -95,7 +99,7 @@ extension EndToEnd {
                 let a = try test.cluster["a"]
                 let steps = [
                     "RUN cat /NAME > /out",
-                    "RUN seq 1 20000 | cmp - /NAME && cp /NAME /out\nFROM scratch\nCOPY --from=0 /out /",
+                    "RUN seq 1 20000 | sed s/^/NAME/ | cmp - /NAME && cp /NAME /out\nFROM scratch\nCOPY --from=0 /out /",
                     "FROM scratch\nCOPY --from=0 /NAME /out", "FROM scratch\nCOPY --from=0 /NAME /out",
                 ]
                 for (number, damage) in [DamagedCluster.Damage.flip, .flip, .flip, .cut].enumerated() {
@@ -106,7 +110,9 @@ extension EndToEnd {
                         DamagedCluster.dockerfile(name)
                             + steps[number].replacing("NAME", with: name)
                             .replacing("/out", with: "/out\(number)") + "\n")
-                    #expect(try await test.export("out\(number)", of: later, at: a) == content, "\(steps[number])")
+                    #expect(
+                        try await test.export("out\(number)", of: later, at: a) == DamagedCluster.content("f\(number)"),
+                        "\(steps[number])")
                 }
             }
         }
@@ -186,7 +192,7 @@ extension EndToEnd {
                     try await a.start()
                     #expect(try await a.command(["du"]).status == 0, "\(place)")
                     #expect(try await a.command(["prune", "--keep-duration", "1h"]).status == 0, "\(place)")
-                    #expect(try await test.export(name, of: context, at: a) == content, "\(place)")
+                    #expect(try await test.export(name, of: context, at: a) == DamagedCluster.content(name), "\(place)")
                     #expect(try await test.cluster.executions() == 1, "\(place)")
                 }
                 #expect(test.quarantined(at: a) == 1 && FileManager.default.fileExists(atPath: path + ".corrupt"))

@@ -57,10 +57,8 @@ struct ScrubTests {
     @Test func `the scrub finds damaged layers and blobs without exceeding its rate`() async throws {
         let (rate, size): (Int64, Int) = (4_000_000, 4_000_000)
         let start = ContinuousClock.now
-        try await TestCluster.with(1) {
-            $0.scrubRate = rate
-            $0.scrubInterval = .seconds(1)
-        } _: { cluster in
+        let change = { (node: inout NodeParameters) in (node.scrubRate, node.scrubInterval) = (rate, .seconds(1)) }
+        try await TestCluster.with(1, change: change) { cluster in
             let node = cluster.nodes[0]
             let (snapshots, blobs) = (node.parts.snapshots, node.parts.blobs)
             let layers = try (1...3).map { number in

@@ -346,7 +346,7 @@ package final class RecordStore: Sendable {
         do {
             let encoder = JSONEncoder()
             encoder.outputFormatting = .sortedKeys
-            return String(decoding: try encoder.encode(record.outputs), as: UTF8.self)
+            return DecodedOutputs.text(ofJSON: try encoder.encode(record.outputs))
         } catch {
             throw .malformedRecord(path: path, key: record.key.description, text: "\(error)")
         }

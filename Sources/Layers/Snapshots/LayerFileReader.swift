@@ -13,8 +13,6 @@ final class LayerFileReader {
     private let layer: Digest
     private let checksums: ChecksumCache
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
-    /// The directory that was opened last: consecutive entries share it.
-    private var parent: (path: ArraySlice<UInt8>, directory: FileDescriptor)?
 
     init(_ layer: Digest, in store: SnapshotStore) throws(SnapshotError) {
         do { root = try FileDescriptor.directory(store.contentPath(of: layer)) } catch {
@@ -32,20 +30,8 @@ final class LayerFileReader {
         return .corruptLayer(layer, "\(error)")
     }
 
-    /// The open parent directory of `path`, and the last component.
-    func locate(_ path: [UInt8]) throws(SnapshotError) -> (directory: FileDescriptor, name: ArraySlice<UInt8>) {
-        let (parentPath, name) = split(path)
-        if let parent, parent.path == parentPath { return (parent.directory, name) }
-        let directory = try root.directory(beneath: parentPath)
-        parent = (parentPath, directory)
-        return (directory, name)
-    }
-
     func open(_ path: [UInt8]) throws(SnapshotError) -> FileDescriptor {
-        do {
-            let (directory, name) = try locate(path)
-            return try directory.file(beneath: name, O_RDONLY | O_NONBLOCK)
-        } catch {
+        do { return try root.file(beneath: path, O_RDONLY | O_NONBLOCK) } catch {
             throw Self.asDamage(error, of: layer)
         }
     }

@@ -142,21 +142,18 @@ package struct LayerVerifier: Sendable {
     private func difference(
         _ entry: LayerEntry, _ batch: Batch, _ reader: LayerFileReader
     ) throws(SnapshotError) -> LayerDamage.Kind? {
-        let (directory, last) = try reader.locate(entry.path)
-        let name = last.isEmpty ? [UInt8(ascii: ".")] : last
         var status = stat()
-        guard withCPath(name, { fstatat(directory.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
-            throw .last("fstatat", entry.displayPath)
+        guard case .file(let size, let content) = entry.kind else {
+            let path = entry.path.isEmpty ? [UInt8(ascii: ".")] : entry.path
+            guard withCPath(path, { fstatat(reader.root.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
+                throw .last("fstatat", entry.displayPath)
+            }
+            return try Self.difference(entry, status, root: reader.root)
         }
-        guard Self.hasKind(of: entry, status, name, in: directory, root: reader.root) else { return .type }
-        guard !entry.isWhiteout else { return nil }
-        guard Self.hasMetadata(of: entry, status), try Self.hasAttributes(of: entry, name, in: directory) else {
-            return .metadata
-        }
-        guard case .file(let size, let content) = entry.kind else { return nil }
+        let file = try reader.open(entry.path)
+        guard fstat(file.number, &status) == 0 else { throw .last("fstat", entry.displayPath) }
+        if let kind = try Self.difference(entry, status, root: reader.root) { return kind }
         guard Int64(status.st_size) == size else { return .content }
-        guard size > 0 else { return nil }
-        let file = try directory.file(beneath: name, O_RDONLY | O_NONBLOCK)
         let pieces = content.allPieces(size: size)
         var offset = batch.offset
         for index in batch.pieces ?? pieces.indices {
@@ -171,10 +168,16 @@ package struct LayerVerifier: Sendable {
         return nil
     }
 
-    private static func hasKind(
-        of entry: LayerEntry, _ status: stat, _ name: ArraySlice<UInt8>, in directory: FileDescriptor,
-        root: FileDescriptor
-    ) -> Bool {
+    private static func difference(
+        _ entry: LayerEntry, _ status: stat, root: FileDescriptor
+    ) throws(SnapshotError) -> LayerDamage.Kind? {
+        guard hasKind(of: entry, status, root: root) else { return .type }
+        if case .whiteout = entry.kind { return nil }
+        guard hasMetadata(of: entry, status), try hasAttributes(of: entry, root: root) else { return .metadata }
+        return nil
+    }
+
+    private static func hasKind(of entry: LayerEntry, _ status: stat, root: FileDescriptor) -> Bool {
         let type = status.st_mode & S_IFMT
         switch entry.kind {
         case .file: return type == S_IFREG
@@ -191,7 +194,7 @@ package struct LayerVerifier: Sendable {
                 && other.st_ino == status.st_ino
         case .symlink(let target):
             var found = [CChar](repeating: 0, count: target.count + 1)
-            let count = withCPath(name) { readlinkat(directory.number, $0, &found, target.count + 1) }
+            let count = withCPath(entry.path) { readlinkat(root.number, $0, &found, target.count + 1) }
             return count == target.count && memcmp(found, target, count) == 0
         }
     }
@@ -207,11 +210,14 @@ package struct LayerVerifier: Sendable {
     }
 
     /// Compares the opaque mark and the attributes that the kernel stores verbatim.
-    private static func hasAttributes(
-        of entry: LayerEntry, _ name: ArraySlice<UInt8>, in directory: FileDescriptor
-    ) throws(SnapshotError) -> Bool {
+    private static func hasAttributes(of entry: LayerEntry, root: FileDescriptor) throws(SnapshotError) -> Bool {
         guard entry.isDirectory || !entry.attributes.isEmpty else { return true }
-        let found = try ExtendedAttributes.read(directory.procPath(name), entry.displayPath)
+        let (parent, name) = split(entry.path)
+        let directory = try root.directory(beneath: parent)
+        // The path is only valid while the directory is open.
+        defer { withExtendedLifetime(directory) {} }
+        let path = directory.procPath(name.isEmpty ? [UInt8(ascii: ".")] : name)
+        let found = try ExtendedAttributes.read(path, entry.displayPath)
         let isOpaque = found.contains { $0.name == ExtendedAttributes.opaqueName && $0.value == [UInt8(ascii: "y")] }
         guard entry.path.isEmpty || isOpaque == (entry.kind == .directory(isOpaque: true)) else { return false }
         return entry.attributes.allSatisfy { !$0.name.starts(with: "user.".utf8) || found.contains($0) }

@@ -11,7 +11,7 @@ func split(_ path: some Collection<UInt8>) -> (parent: ArraySlice<UInt8>, name: 
 func withCPath<Result>(_ path: some Collection<UInt8>, _ body: (UnsafePointer<CChar>) -> Result) -> Result {
     let count = path.count
     return withUnsafeTemporaryAllocation(of: CChar.self, capacity: count + 1) { text in
-        for (index, byte) in path.enumerated() { text[index] = CChar(bitPattern: byte) }
+        UnsafeMutableRawBufferPointer(text).copyBytes(from: path)
         text[count] = 0
         guard let base = text.baseAddress else { preconditionFailure("a C string has its zero byte at least") }
         return body(base)

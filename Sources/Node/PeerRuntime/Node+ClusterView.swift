@@ -61,7 +61,7 @@ extension Node: ClusterView {
             if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
             if flags.contains(.addressDoubtful) { conditions.append("address-doubtful") }
             if flags.contains(.draining) { conditions.append("draining") }
-            if flags.contains(.corruptionFound) { conditions.append("corruption-found") }
+            if member.load.hasFoundCorruption { conditions.append("corruption-found") }
             if member.load.isDiskLow { conditions.append("disk-low") }
             if let fault = member.load.fault { conditions += ["unable", fault.condition] }
             if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }

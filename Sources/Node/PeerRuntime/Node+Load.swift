@@ -36,7 +36,7 @@ extension Node {
         record.platform = UInt8(clamping: settings.platforms.firstIndex(of: .host) ?? 0)
         record.keySet = await peers.keys.keySet
         record.fault = executing.fitness.lack?.fault
-        if executing.integrity.recentDamage != nil { record.flags.insert(.corruptionFound) }
+        record.hasFoundCorruption = executing.integrity.recentDamage != nil
         await peers.cluster.setLoad(record)
         var holdings = Holdings()
         holdings.cacheKeys = UInt32(clamping: position.count)

@@ -9,8 +9,8 @@ struct DamagedCluster {
     /// A way to damage a file.
     enum Damage: CaseIterable { case flip, cut, remove }
 
-    /// The content of the file that each step writes.
-    static let content = (1...20_000).map { "\($0)\n" }.joined()
+    /// What the step for `name` writes; no other layer has these chunks, so none can repair it.
+    static func content(_ name: String) -> String { (1...20_000).map { "\(name)\($0)\n" }.joined() }
 
     let workspace: Workspace
     let cluster: TestCluster
@@ -32,7 +32,7 @@ struct DamagedCluster {
 
     /// A Dockerfile whose step writes `/name`; no two runs of it produce the same layer.
     static func dockerfile(_ name: String) -> String {
-        "FROM base\nRUN seq 1 20000 > /\(name) && cat /proc/sys/kernel/random/uuid > /run-\(name)\n"
+        "FROM base\nRUN seq 1 20000 | sed s/^/\(name)/ > /\(name) && cat /proc/sys/kernel/random/uuid > /run-\(name)\n"
     }
 
     /// Runs that step on `node` without exporting its result; returns the context.

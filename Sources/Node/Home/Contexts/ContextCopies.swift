@@ -89,6 +89,7 @@ package final class ContextCopies: Sendable {
     /// Fills the empty `path` with the files of the copy that some node has, if one does.
     ///
     /// `progress` shows what the build waits for. Returns the layer of the copy; nil when there is none.
+    @discardableResult
     func bring(
         _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
     ) async -> Digest? {
