@@ -390,7 +390,10 @@ package actor SolverShell {
         }
         guard !Task.isCancelled else { return }
         switch outcome {
-        case .finished(let result, let outcome): handle(.finished(id, result, outcome))
+        case .finished(let result, let outcome):
+            handle(.finished(id, result, outcome))
+            // A revocation may have overtaken the result on its way here.
+            if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
         case .failed(var failure):
             failure.inputs = assignment.inputs
             handle(.failed(id, failure))

@@ -50,6 +50,7 @@ extension Node {
         record.keySet = await peers.keys.keySet
         record.fault = executing.fitness.lack?.fault
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
+        record.hasFoundCorruption = executing.integrity.recentDamage != nil
         await peers.cluster.setLoad(record)
         var holdings = Holdings()
         holdings.cacheKeys = UInt32(clamping: position.count)

@@ -123,6 +123,7 @@ package final class Node: Sendable {
         let store = try HistoryStore(
             root: stores.root + "/history",
             limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
+        store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
         let own = OwnHome(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
@@ -155,6 +156,7 @@ package final class Node: Sendable {
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = home.solver] in await solver?.invalidated($0) }
         live.show(self)
+        if let damage = root.recordsDamage { executing.integrity.note(.records, damage) }
         builds.audience.fulfil(live)
         await keepDisk()
         await closePorts()
@@ -177,6 +179,9 @@ package final class Node: Sendable {
         jobs.start { [weak self] in await self?.keepCopies() }
         jobs.start { [steps] in await Self.watchStepNetwork(steps) }
         jobs.start { [live] in await live.run() }
+        let scrubber = Scrubber(
+            executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)
+        jobs.start { await scrubber.run() }
         stores.snapshots.sweeper.begin()
         await discover()
         let addresses = await peers.seeds.lookUp()

@@ -61,6 +61,7 @@ struct ConfigurationFile {
                         "memory-total": .stepMemory, "disk-limit": .stepDisk, "pids-limit": .stepPids,
                         "timeout": .stepTimeout,
                     ])
+            case "scrub": section(value, [key], ["rate": .scrubRate, "interval": .scrubInterval])
             case "history": section(value, [key], ["maxAge": .historyAge, "maxEntries": .historyEntries])
             case "cluster":
                 section(

@@ -185,6 +185,7 @@ extension NodeSettings {
                 }
             }
             readTransfer(&result)
+            result.scrub = ScrubSettings(settings, faults: &faults)
             readHistory(&result)
         }
 
