@@ -135,6 +135,12 @@ stop_cluster() {
     nodes=()
 }
 
+# add_programs FILE...: copies files into the tree $root, at their own paths, with the libraries that they load.
+add_programs() {
+    { printf '%s\n' "$@"; ldd "$@" 2>/dev/null | grep -oP '(=> |^\s+)\K/\S+(?= \()' || true; } | sort -u |
+        xargs -d '\n' cp -L --parents -t "$root"
+}
+
 # unpack_image ARCHIVE DIR: the layers of an OCI archive as DIR/rootfs, its config as DIR/image.json.
 unpack_image() {
     local layout=$2/layout manifest digest

@@ -23,6 +23,8 @@ package struct OperationContext: Sendable {
     package var buildID = ""
     /// Whether the build wants this operation done as if for the first time: cache mounts begin empty, once a build.
     package var ignoresCache = false
+    /// Ids of cache mounts that begin empty for this build because another of its steps ignores the cache.
+    package var resetMounts: Set<String> = []
     /// Takes what a failed operation leaves behind; nil where nobody will look into it.
     package var leaveBehind: LeaveBehind?
 

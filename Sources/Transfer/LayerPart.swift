@@ -21,10 +21,10 @@ package struct LayerPart: Sendable {
         try self.init(of: whole, entries: whole.entries.filter(footprint.includes))
     }
 
-    /// The directories of `whole`, and those of its files that `old` does not have with equal path, content and metadata.
-    package init(of whole: LayerManifest, beyond old: LayerManifest) throws(ManifestError) {
-        let entries = whole.entries.filter { entry in
-            if case .file = entry.kind { old.entry(at: entry.path) != entry } else { entry.isDirectory }
+    /// The regular files of `whole` that `isSelected` selects by path and content, and the directories above them.
+    package init(of whole: LayerManifest, files isSelected: ([UInt8], ChunkedContent) -> Bool) throws(ManifestError) {
+        let entries = whole.entriesWithParents { entry in
+            if case .file(_, let content) = entry.kind { isSelected(entry.path, content) } else { false }
         }
         try self.init(of: whole, entries: entries)
     }

@@ -1,6 +1,7 @@
 import ClusterModel
 import Foundation
 import Gossip
+import Home
 import LLB
 import OCI
 import Peers
@@ -39,30 +40,56 @@ struct ClusterMountTests {
             }, body)
     }
 
-    /// Runs a step at a node with the mount at `/c`; returns its output, and adds its progress to `shown`.
-    @discardableResult
-    private static func run(
-        _ script: String, at number: Int, _ cluster: TestCluster, id: String = "/c",
-        sharing: Pb_CacheSharingOpt = .shared, withoutCache build: String? = nil, shown: Output = Output()
-    ) async throws -> String {
-        let node = cluster.nodes[number]
-        let root = try node.stores.snapshots.importDirectory(cluster.context).layer
+    /// A step with the mount at `/c`.
+    private static func step(
+        _ script: String, id: String = "/c", sharing: Pb_CacheSharingOpt = .shared
+    ) -> Pb_ExecOp {
         var op = Pb_ExecOp()
         op.meta.args = ["/bin/sh", "-c", "cd /c; " + script]
-        op.meta.env = ["PATH=/bin"]
-        op.network = .none
+        (op.meta.env, op.meta.cwd, op.network) = (["PATH=/bin"], "/", .none)
         var cache = Pb_Mount()
         (cache.dest, cache.mountType, cache.input, cache.output) = ("/c", .cache, -1, -1)
         (cache.cacheOpt.id, cache.cacheOpt.sharing) = (id, sharing)
-        op.mounts = [.with { ($0.dest, $0.output) = ("/", -1) }, cache]
+        op.mounts = [.with { $0.dest = "/" }, cache]
+        return op
+    }
+
+    /// Runs a step at a node; returns its output, and adds its progress to `shown`.
+    @discardableResult
+    private static func run(
+        _ script: String, at number: Int, _ cluster: TestCluster, id: String = "/c",
+        sharing: Pb_CacheSharingOpt = .shared, withoutCache build: String? = nil, from: String? = nil,
+        shown: Output = Output()
+    ) async throws -> String {
+        let node = cluster.nodes[number]
+        let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer])
+        var op = step(script, id: id, sharing: sharing)
+        op.mounts[0].output = -1
+        if let from { (op.mounts[1].input, op.mounts[1].selector) = (0, from) }
         let output = Output()
         var context = OperationContext(
             log: { _, bytes in for to in [output, shown] { to.add(String(decoding: bytes, as: UTF8.self)) } },
             progress: { line, _, _, _, _ in shown.add("[\(line)]") })
         (context.buildID, context.ignoresCache) = (build ?? UUID().uuidString, build != nil)
-        _ = try await node.steps.execute(
-            op, platform: nil, resources: nil, inputs: [LayerChain([root])], context: context)
+        _ = try await node.steps.execute(op, platform: nil, resources: nil, inputs: [root], context: context)
         return output.text
+    }
+
+    /// Runs `body` while a step waits between two scripts; returns what the second script prints.
+    @discardableResult
+    private static func during(
+        _ before: String, then after: String = "true", at number: Int, _ cluster: TestCluster,
+        sharing: Pb_CacheSharingOpt = .shared, _ body: () async throws -> Void
+    ) async throws -> String {
+        let (shown, gate) = (Output(), "." + UUID().uuidString)
+        let script = "\(before); echo begun; until [ -e \(gate) ]; do sleep 0.02; done; \(after)"
+        async let output = run(script, at: number, cluster, sharing: sharing, shown: shown)
+        try await TestCluster.wait("the step runs") { shown.text.contains("begun") }
+        try await body()
+        for mount in cluster.nodes[number].executing.mounts.all {
+            try Data().write(to: URL(fileURLWithPath: "\(mount.directory.path)/\(gate)"))
+        }
+        return try await output.replacing("begun\n", with: "")
     }
 
     private static func mounts(of node: Node) async throws -> [CacheUsage] {
@@ -71,7 +98,7 @@ struct ClusterMountTests {
 
     private static func version(at node: Node) async throws -> Digest {
         let mounts = node.executing.mounts
-        try await TestCluster.wait("a version is made") { !mounts.all.contains { $0.facts.state.lacksVersion } }
+        try await TestCluster.wait("a snapshot is made") { !mounts.all.contains { $0.facts.hasUnsavedWrites } }
         return try #require(mounts.versions.values.first)
     }
 
@@ -102,30 +129,163 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `files of failed, cancelled and running steps reach no other node`() async throws {
+    @Test func `files of failed and cancelled steps stay, and a client's container at another node sees them`()
+        async throws
+    {
         try await Self.with(2) { cluster in
-            _ = try? await Self.run("echo > first; exit 1", at: 0, cluster)
-            try await Self.run("echo 1 > good", at: 0, cluster)
-            _ = try? await Self.run("echo 2 >> good; echo > failed; exit 1", at: 0, cluster)
-            try await Self.run("echo > later", at: 0, cluster)
-            var seen: [String] = []
-            try await withThrowingTaskGroup(of: Void.self) { group in
-                let shown = Output()
-                group.addTask {
-                    _ = try? await Self.run("echo > half; echo begun; sleep 100", at: 0, cluster, shown: shown)
-                }
-                try await TestCluster.wait("it runs") { shown.text.contains("begun") }
-                // As a node finds it that is killed now.
-                let directory = try #require(cluster.nodes[0].executing.mounts.all.first).directory
-                let noted = KeptMount(directory, layers: VersionLayers(cluster.nodes[0].stores.snapshots)).facts.state
-                #expect(noted.condition == .spoiled && noted.version?.stamp == noted.stamp)
-                seen.append(try await Self.run("echo > beside; echo *", at: 0, cluster))
-                seen.append(try await Self.run("echo *; cat good", at: 1, cluster))
-                group.cancelAll()
+            try await Self.run("echo > good", at: 0, cluster)
+            _ = try? await Self.run("echo > failed; exit 1", at: 0, cluster)
+            _ = try? await Self.during("echo > cancelled", at: 0, cluster) { throw CancellationError() }
+            let (node, mounts) = (cluster.nodes[1], Self.step("").mounts)
+            let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer])
+            let container = try await node.steps.openContainer(
+                ContainerRequest(mounts: mounts.map { .init($0, tree: .none) }), trees: [root, nil],
+                context: OperationContext())
+            let path = try #require(node.executing.mounts.all.first).directory.path
+            #expect(
+                try FileManager.default.contentsOfDirectory(atPath: path).sorted() == ["cancelled", "failed", "good"])
+            try await container.release()
+        }
+    }
+
+    @Test(arguments: [Pb_CacheSharingOpt.shared, .private])
+    func `concurrent steps keep their disjoint changes, and the last one wins all conflicts`(
+        sharing: Pb_CacheSharingOpt
+    ) async throws {
+        try await Self.with(3) { cluster in
+            try await Self.run("for f in p q r old1 old2; do echo 0 > $f; done", at: 2, cluster, sharing: sharing)
+            let last = "echo 1 > p; echo 1 > one; busybox rm q old1"
+            try await Self.during("true", then: last, at: 0, cluster, sharing: sharing) {
+                // A private step gets a second directory on the same node.
+                let script = "echo 2 > p; echo 2 > q; echo 2 > two; busybox rm old2"
+                try await Self.run(script, at: sharing == .shared ? 1 : 0, cluster, sharing: sharing)
             }
-            try await Self.run("echo > last", at: 0, cluster)
-            seen.append(try await Self.run("echo *", at: 1, cluster))
-            #expect(seen == ["beside good half later\n", "good later\n1\n", "good last later\n"])
+            for node in 0..<3 {
+                let seen = try await Self.run("busybox grep . *", at: node, cluster, sharing: sharing)
+                #expect(seen == "one:1\np:1\nr:0\ntwo:2\n")
+            }
+        }
+    }
+
+    @Test func `finished writes leave and enter directories in which other steps still write`() async throws {
+        try await Self.with(2) { cluster in
+            try await Self.run("echo 0 > n; echo 0 > gone", at: 0, cluster)
+            let churn = """
+                (while :; do busybox mkdir -p t/u; echo x >> t/u/f; busybox mv t/u t/v; busybox rm -r t; \
+                echo x >> log; sleep 0.01; done 2>/dev/null &)
+                """
+            try await Self.during(churn + "; echo > first", at: 0, cluster) {
+                try await Self.during("echo > second", then: "echo late >> second", at: 1, cluster) {
+                    for round in 0..<6 {
+                        let script = "cat n; echo \(round + 1) > n; busybox rm -f gone"
+                        #expect(try await Self.run(script, at: round % 2, cluster) == "\(round)\n")
+                    }
+                }
+            }
+            let seen = try await Self.run("cat n first second; [ ! -e gone ]", at: 0, cluster)
+            #expect(seen == "6\n\n\nlate\n")
+        }
+    }
+
+    @Test func `a merge replaces no file under a step that holds a file lock`() async throws {
+        try await Self.with(2) { cluster in
+            try await Self.run("echo old > f; echo > lock", at: 0, cluster)
+            try await Self.run("true", at: 1, cluster)
+            let path = try #require(cluster.nodes[1].executing.mounts.all.first).directory.path
+            let lock = try FileHandle(forWritingTo: URL(fileURLWithPath: path + "/lock"))
+            try await Self.during("true", at: 1, cluster) {
+                // On the step's behalf: busybox may lack flock.
+                #expect(flock(lock.fileDescriptor, LOCK_EX) == 0)
+                try await Self.run("echo new > f; busybox touch lock", at: 0, cluster)
+                let shown = Output()
+                async let seen = Self.run("cat f; busybox stat -c %i lock", at: 1, cluster, shown: shown)
+                try await TestCluster.wait("the step waits") { shown.text.contains("release its file locks") }
+                #expect(try String(contentsOfFile: path + "/f", encoding: .utf8) == "old\n")
+                var status = stat()
+                #expect(fstat(lock.fileDescriptor, &status) == 0 && flock(lock.fileDescriptor, LOCK_UN) == 0)
+                let output = try await seen
+                #expect(output == "new\n\(status.st_ino)\n")
+            }
+        }
+    }
+
+    @Test func `initial content on a second node does not undo writes to it`() async throws {
+        try await Self.with(2) { cluster in
+            for name in ["a", "b"] {
+                try Data("0\n".utf8).write(to: URL(fileURLWithPath: "\(cluster.context)/etc/\(name)"))
+            }
+            let shown = Output()
+            let gated = "echo begun; until [ -e go ]; do sleep 0.02; done"
+            async let late = Self.run(gated, at: 1, cluster, from: "/etc", shown: shown)
+            try await TestCluster.wait("it runs") { shown.text.contains("begun") }
+            try await Self.run("echo 1 > a; busybox rm b", at: 0, cluster, from: "/etc")
+            let directory = try #require(cluster.nodes[1].executing.mounts.all.first).directory
+            try Data("2\n".utf8).write(to: URL(fileURLWithPath: directory.path + "/go"))
+            _ = try await late
+            #expect(try await Self.run("busybox grep . *", at: 1, cluster, from: "/etc") == "a:1\ngo:2\n")
+        }
+    }
+
+    @Test(arguments: [1, 2])
+    func `a changed source that is older than the mount's outputs gets a warning`(nodes: Int) async throws {
+        try await Self.with(nodes) { cluster in
+            var warnings: [Bool] = []
+            for (number, age) in [100.0, 100, 0].enumerated() {
+                let source = cluster.context + "/etc/source"
+                try Data("\(number)".utf8).write(to: URL(fileURLWithPath: source))
+                try FileManager.default.setAttributes([.modificationDate: Date() - age], ofItemAtPath: source)
+                let output = try await Self.run("busybox cp /etc/source product", at: number % nodes, cluster)
+                warnings.append(output.contains("/etc/source differs") && output.contains("id=NAME-$BRANCH"))
+            }
+            #expect(warnings == [false, true, false])
+        }
+    }
+
+    /// Builds steps with the mount at the first node, and returns `/out` of the last one.
+    ///
+    /// The `parallel` steps come first; `filtered` has the last step ignore the cache.
+    private static func build(
+        _ parallel: [String], then last: String, filtered: Bool = false, _ cluster: TestCluster
+    ) async throws -> String {
+        var graph = TestGraph()
+        let root = graph.directory()
+        let steps = parallel.map { script in graph.add(.with { ($0.inputs, $0.exec) = ([root], step(script)) }) }
+        let joined = graph.pass(root, requiring: steps)
+        let target = graph.add(.with { ($0.inputs, $0.exec) = ([joined], step(last)) })
+        var definition = try graph.definition(for: target)
+        if filtered { definition.metadata[target.digest] = .with { $0.ignoreCache = true } }
+        let name = UUID().uuidString
+        let handle = try await cluster.nodes[0].builds.beginBuild(
+            BuildRequest(reference: name, session: cluster.session(name)))
+        let bytes = try await handle.readFile(handle.load(definition), path: "/out", range: nil)
+        await handle.abandon(reason: "the test is over")
+        return String(decoding: bytes, as: UTF8.self)
+    }
+
+    @Test func `concurrent steps of one build meet in one directory`() async throws {
+        try await Self.with(3) { cluster in
+            let meeting = [("one", "two"), ("two", "one")].map {
+                "echo > \($0); until [ -e \($1) ]; do sleep 0.02; done"
+            }
+            #expect(try await Self.build(meeting, then: "echo * > /out", cluster) == "one two\n")
+        }
+    }
+
+    @Test func `a step that ignores the cache resets the mount before all steps of its build`() async throws {
+        try await Self.with(2) { cluster in
+            try await Self.run("echo > old", at: 1, cluster)
+            #expect(try await Self.build(["echo > new"], then: "echo * > /out", filtered: true, cluster) == "new\n")
+        }
+    }
+
+    @Test func `a reset at another node leaves a running step its files`() async throws {
+        try await Self.with(2) { cluster in
+            let seen = try await Self.during("echo > old", then: "echo *", at: 0, cluster) {
+                try await Self.run("echo > new", at: 1, cluster, withoutCache: "b")
+                #expect(try await Self.run("echo *", at: 0, cluster) == "new\n")
+            }
+            #expect(seen == "old\n")
+            #expect(try await Self.run("echo *", at: 1, cluster) == "new\n")
         }
     }
 
@@ -146,7 +306,7 @@ struct ClusterMountTests {
     @Test func `a locked mount stays locked when its arbiter dies`() async throws {
         try await Self.with(3) { cluster in
             try await Self.run("echo > n", at: 0, cluster, sharing: .locked)
-            let name = try #require(cluster.nodes[0].executing.mounts.all.first).name
+            let name = ClusterMounts.name(of: try #require(cluster.nodes[0].executing.mounts.all.first).directory.key)
             let owner = RendezvousHash.owner(of: name, among: cluster.nodes.map(\.selfID))
             let arbiter = try #require(cluster.nodes.firstIndex { $0.selfID == owner })
             let (holder, waiter, shown) = ((arbiter + 1) % 3, (arbiter + 2) % 3, Output())
@@ -165,7 +325,7 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a version goes from node to node as each is drained, and the last one says that it is left`()
+    @Test func `a mount goes from node to node as each is drained, and the last one says that it is left`()
         async throws
     {
         try await Self.with(3) { cluster in
@@ -199,24 +359,23 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `a damaged version is made again, and a huge mount stays, each with a word`() async throws {
-        try await Self.with(3, change: { $0.mounts.bytesMax = 1_000 }) { cluster in
+    @Test(arguments: ["f", ".peerbuild-mount-index"])
+    func `a damaged snapshot is made again for the step that needs it`(file: String) async throws {
+        try await Self.with(2) { cluster in
             try await Self.run("echo right > f", at: 0, cluster)
             let layer = try await Self.version(at: cluster.nodes[0])
-            let file = cluster.nodes[0].stores.snapshots.contentPath(of: layer) + "/f"
-            try Data("wrong\n".utf8).write(to: URL(fileURLWithPath: file))
-            let shown = Output()
-            _ = try? await Self.run("echo *; exit 1", at: 1, cluster, shown: shown)
-            #expect(shown.text.contains("it is damaged or gone there]") && shown.text.hasSuffix("]*\n"))
-            try await TestCluster.wait("it is dropped") {
-                (try? String(contentsOfFile: file, encoding: .utf8)) != "wrong\n"
-            }
-            #expect(try await Self.run("cat f", at: 2, cluster) == "right\n")
+            let damaged = try FileHandle(
+                forWritingTo: URL(
+                    fileURLWithPath: cluster.nodes[0].stores.snapshots.contentPath(of: layer) + "/" + file))
+            try damaged.write(contentsOf: Data("wrong".utf8))
+            #expect(try await Self.run("cat f", at: 1, cluster) == "right\n")
+        }
+    }
 
-            try await Self.run("busybox head -c 2000 /dev/zero > big", at: 0, cluster, id: "/huge")
-            #expect(try await Self.run("echo *", at: 1, cluster, id: "/huge") == "*\n")
-            try await Self.run("echo *", at: 0, cluster, id: "/huge", shown: shown)
-            #expect(shown.text.hasSuffix("more than 1000 bytes]big\n"))
+    @Test func `a step goes to the node of a mount that is too large to copy`() async throws {
+        try await Self.with(3, change: { $0.mounts.bytesMax = 1_000 }) { cluster in
+            try await Self.run("busybox head -c 2000 /dev/zero > big", at: 2, cluster)
+            #expect(try await Self.build([], then: "echo * > /out", cluster) == "big\n")
         }
     }
 
@@ -229,24 +388,7 @@ struct ClusterMountTests {
         }
     }
 
-    /// The members of a cluster, which take streams and never answer.
-    private final class SilentPeers: PeerDialer {
-        let selfID = PeerID(rawValue: 1)
-        let livePeers: [Member]
-        private let ends = Mutex<[MemoryStream]>([])
-
-        init(_ members: [Member]) { livePeers = members }
-
-        func name(of peer: PeerID) -> String { "\(peer)" }
-
-        func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) -> any PeerStream {
-            let (near, far) = MemoryStream.pair()
-            ends.withLock { $0.append(far) }
-            return near
-        }
-    }
-
-    @Test func `an idle node takes spares that outlive their holder, and a silent node is left out`() async throws {
+    @Test func `an idle node takes spares that outlive their holder`() async throws {
         try await Self.with(2, change: { $0.mounts.spareDelay = .zero }) { cluster in
             for script in ["busybox head -c 9999 /dev/urandom > a", "echo > b"] {
                 try await Self.run(script, at: 0, cluster)
@@ -258,22 +400,20 @@ struct ClusterMountTests {
             try await cluster.nodes[0].removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
             let shown = Output()
             try await Self.run("echo *", at: 1, cluster, shown: shown)
-            #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("fetching"))
-            let members = cluster.nodes[0].cluster.livePeers
-            let found = await MountPeers(dialer: SilentPeers(members)).find(Digest.of([1]))
-            #expect(found.offers.isEmpty && found.silent == members.map(\.id))
+            #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("merging"))
         }
     }
 
-    @Test func `messages come back whole, and cut ones are refused or say less`() throws {
-        let version = MountVersion(stamp: MountStamp(), layer: LayerDescriptor(id: .of([2]), bytes: 3), entries: 4)
-        let offers = [MountOffer(version, at: PeerID(rawValue: 5))]
+    @Test func `messages come back whole, and cut ones are refused`() throws {
+        var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
+        status.failure = .init(reason: "too large", isPermanent: true)
+        let snapshot = KeptMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)
         for message: MountMessage in [
-            .find, .tell(nil), .tell(version), .doubt(.of([6])), .committing, .offers(offers),
-            .spare(.init(key: Digest.of([7]).hex, id: "/c", version: version)),
-            .keep(.init(key: Digest.of([7]).hex, id: "/c", version: version)), .kept(refusal: "no"),
+            .find(status.generation), .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
+            .snapshot(snapshot), .verify(.of([6])), .replicate(id: "/c", bytes: 9, isUrgent: true),
+            .done(refusal: "no"), .working,
         ] {
-            let bytes = message.encoded(about: .of([1]))
+            let bytes = message.encoded(about: Digest.of([1]).hex)
             let matches = (0...bytes.count).filter {
                 (try? MountMessage.decode(Array(bytes[..<$0])))?.message == message
             }

@@ -88,6 +88,32 @@ import Testing
         #expect(try decision(queue.handle(.offered(placement(2), offers))).node == first[0])
     }
 
+    @Test func `concurrent steps of a build with a shared mount go to one node, unless that node fails them`() throws {
+        var (queue, count) = (PlacementQueue(home: Self.home), 0)
+        /// Places a step; a free choice is the node `idle`.
+        func place(
+            _ name: String, build: String = "b", mount: String = "m", excluding: [PeerID] = [], idle: UInt64
+        ) throws -> String {
+            var step = try request(excluding: excluding)
+            (step.assignment.vertex.salt, step.sharedMounts, step.step) = (name, [mount], SlotRequest(build: build))
+            count += 1
+            _ = queue.handle(.requested(placement(count), step))
+            var effects = queue.handle(.surveyed(placement(count), home: known(1), peers: [known(2), known(3)]))
+            if case .ask = effects.first?.order { effects = queue.handle(.offered(placement(count), [offer(idle)])) }
+            let decision = try decision(effects)
+            return "\(decision.node.rawValue)\(decision.isPinned ? " pinned" : "")"
+        }
+        #expect(try place("first", idle: 2) == "2")
+        #expect(try place("second", idle: 3) == "2 pinned")
+        #expect(try place("of another build", build: "c", idle: 3) == "3")
+        #expect(try place("with another mount", mount: "n", idle: 3) == "3")
+        #expect(try place("failed there", excluding: [peer(2)], idle: 3) == "3")
+        for name in ["first", "second", "failed there"] {
+            queue.releaseMounts(of: VertexID(digest: try request().assignment.vertex.digest, salt: name))
+        }
+        #expect(try place("later", idle: 1) == "1")
+    }
+
     @Test func `segments are placed one at a time, and what was given away counts as load`() throws {
         var (queue, _) = orders(try request(), [known(2)])
         #expect(queue.handle(.requested(placement(2), try request())) == [])

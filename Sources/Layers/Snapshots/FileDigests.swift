@@ -25,7 +25,18 @@ package struct FileDigests: Sendable {
 
     package var count: Int { digests.count }
 
-    mutating func add(_ others: FileDigests) { digests.merge(others.digests) { own, _ in own } }
+    /// Adds the digests of other files.
+    package mutating func add(_ others: FileDigests) { digests.merge(others.digests) { own, _ in own } }
+
+    /// The device and inode numbers of the files.
+    var inodes: Set<SIMD2<UInt64>> { Set(digests.keys.map { [$0.device, $0.inode] }) }
+
+    /// The digests of the files whose status last changed before a time, in Unix seconds.
+    func unchanged(since seconds: Int) -> FileDigests {
+        var older = self
+        older.digests = digests.filter { $0.key.changed[0] < seconds }
+        return older
+    }
 
     subscript(stamp: Stamp) -> ChunkedContent? {
         get { digests[stamp] }

@@ -1,73 +1,83 @@
+package import ClusterModel
 internal import Files
 internal import Glibc
 package import OCI
 package import Transfer
 
-/// Layers as copies of directories whose files are written to in place: a directory never shares a file with a layer.
+/// Layers as snapshots of cache mounts, whose files are written in place: a directory never shares a file with a layer.
 extension SnapshotStore {
-    /// Bytes that `copyIn` has to write.
-    package func bytesToCopy(_ scan: DirectoryScan, after previous: Digest?) -> Int64 {
-        let old = previous.flatMap { try? manifest(of: $0) }
-        return scan.manifest.entries.reduce(0) { sum, entry in
-            guard case .file(let size, _) = entry.kind, old?.entry(at: entry.path) != entry else { return sum }
-            return sum + size
-        }
+    /// Runs `body` with an empty directory on the store's file system, which is removed afterwards.
+    package func withScratchDirectory<Value>(_ body: (_ path: String) throws -> Value) throws -> Value {
+        let path = stagingPath()
+        try makeDirectory(path)
+        defer { FileTree.remove(path) }
+        return try body(path)
     }
 
-    /// Makes the layer of a directory that has not changed since its scan; a large one is durable a little later.
+    /// Stores a replica of a cache mount as a layer; a large one is durable a little later.
     ///
-    /// It shares unchanged files with the layer `previous`, which the caller has pinned.
+    /// Its files come from `layers`, which the caller has pinned, as hard links where possible, or else from `scan`.
     /// - Throws: `SnapshotError`, also once `isStopped`.
-    package func copyIn(
-        _ scan: DirectoryScan, after previous: Digest?, isStopped: @escaping @Sendable () -> Bool
-    ) throws {
-        try copyIn(scan.manifest, from: scan.path, after: previous, isStopped: isStopped)
-    }
-
-    /// Makes the layer of a manifest from the files in `source`, which may lack those that `previous` has unchanged.
-    ///
-    /// In all else as for a scan.
-    package func copyIn(
-        _ whole: LayerManifest, from source: String, after previous: Digest?, isStopped: @escaping @Sendable () -> Bool
-    ) throws {
-        guard !contains(whole.id) else { return }
-        let staging = try makeStaging()
-        defer { staging.remove() }
-        var copy = TreeCopy(manifest: whole, source: source, isStopped: isStopped)
-        if let previous, let old = try? manifest(of: previous) {
-            copy.donor = (old, contentPath(of: previous))
-            noteLinks(to: previous)
-        }
-        try copy.make(in: staging.layer.contentPath)
-        try sealSoon(staging.layer, as: whole)
-    }
-
-    /// Copies a layer that the caller has pinned into the empty directory `path`.
-    ///
-    /// Equal files of the directory `old` get a name there instead, so the caller has to remove that one.
-    /// - Throws: `SnapshotError`, also once `isStopped`; `.corruptLayer` if it `verifies` and a file has other bytes.
-    package func copyOut(
-        _ layer: Digest, to path: String, reusing old: DirectoryScan?, verifies: Bool,
+    package func store(
+        _ replica: MountReplica, from layers: [Digest], and scan: DirectoryScan?,
         isStopped: @escaping @Sendable () -> Bool
-    ) throws {
-        var copy = TreeCopy(manifest: try manifest(of: layer), source: contentPath(of: layer), isStopped: isStopped)
-        copy.donor = old.map { ($0.manifest, $0.path) }
-        copy.verifies = verifies
-        try copy.make(in: path)
+    ) throws -> LayerDescriptor {
+        try withScratchDirectory { scratch in
+            let (index, file) = (
+                replica.encodedIndex, try FileDescriptor.file(scratch + "/index", O_RDWR | O_CREAT, mode: 0o600)
+            )
+            try index.withUnsafeBytes { try file.write($0, scratch) }
+            let content = try FileContent.chunked(file, size: Int64(index.count), MountReplica.indexName)
+            let entry = LayerEntry(
+                path: MountReplica.indexName, mode: 0o600, kind: .file(size: Int64(index.count), content: content))
+            let whole = try layerManifest(replica.entries + [entry])
+            var copy = TreeCopy(manifest: whole, files: scan?.files ?? FileLocations(), isStopped: isStopped)
+            copy.files.add(content, at: Array("index".utf8), in: scratch)
+            for layer in layers {
+                copy.donors.append((try manifest(of: layer), contentPath(of: layer)))
+                copy.files.add(try manifest(of: layer), at: contentPath(of: layer))
+                noteLinks(to: layer)
+            }
+            if !contains(whole.id) {
+                let staging = try makeStaging()
+                defer { staging.remove() }
+                try copy.make(in: staging.layer.contentPath)
+                try sealSoon(staging.layer, as: whole)
+            }
+            return LayerDescriptor(id: whole.id, bytes: whole.contentBytes)
+        }
     }
 
-    /// The digests of a copy of `layer` at `path` that nobody has written to yet; reads no file.
-    package func digests(ofCopy path: String, of layer: Digest) throws -> FileDigests {
-        let root = try FileDescriptor.directory(path)
-        var digests = FileDigests()
-        for entry in try manifest(of: layer).entries {
-            guard case .file(_, let content) = entry.kind else { continue }
-            var status = stat()
-            guard withCPath(entry.path, { fstatat(root.number, $0, &status, AT_SYMLINK_NOFOLLOW) }) == 0 else {
-                throw SnapshotError.last("fstatat", entry.displayPath)
-            }
-            digests[FileDigests.Stamp(status)] = content
+    /// Reads the replica that the layer of `whole` stores; the pinned layer `holder` has at least its index file.
+    ///
+    /// - Throws: `SnapshotError.corruptLayer` if the index is missing, damaged or malformed.
+    package func replica(of whole: LayerManifest, indexIn holder: Digest) throws -> MountReplica {
+        let path = contentPath(of: holder) + display(MountReplica.indexName)
+        guard case .file(let size, let content) = whole.entry(at: MountReplica.indexName)?.kind,
+            size <= LayerManifest.encodedBytesMax, let index = try readFile(path), index.count == size,
+            try FileContent.chunked(.file(path, O_RDONLY), size: size, MountReplica.indexName) == content
+        else { throw SnapshotError.corruptLayer(holder, "the index of a cache mount is missing or has other bytes") }
+        do { return try MountReplica(whole, index: index) } catch {
+            throw SnapshotError.corruptLayer(holder, "the index of a cache mount is malformed: \(error)")
         }
-        return digests
+    }
+
+    /// Changes the directory at `path` from the tree `old` to that of a pinned layer, also while steps use it.
+    ///
+    /// `staging` is an empty directory on the same file system. Returns the digests of the files that were written.
+    /// - Throws: `SnapshotError`, also once `isStopped`; `.corruptLayer` if a file of the layer has other bytes.
+    package func patch(
+        _ path: String, from old: [LayerEntry], to layer: Digest, staging: String,
+        isStopped: @escaping @Sendable () -> Bool
+    ) throws -> FileDigests {
+        let stored = try manifest(of: layer)
+        let patch = try DirectoryPatch(
+            of: path, from: layerManifest(old),
+            to: layerManifest(stored.entries.filter { $0.path != MountReplica.indexName }))
+        var copy = TreeCopy(manifest: try layerManifest(patch.staged), files: FileLocations(), isStopped: isStopped)
+        copy.files.add(stored, at: contentPath(of: layer))
+        copy.verifiedLayer = layer
+        try copy.make(in: staging)
+        return try patch.apply(from: staging)
     }
 }

@@ -3,19 +3,35 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Makes the tree of a manifest from another tree that has its files, on all processors.
+/// Files on the disk by their content.
+struct FileLocations: Sendable {
+    fileprivate var files: [ChunkedContent: (root: String, path: [UInt8])] = [:]
+
+    mutating func add(_ content: ChunkedContent, at path: [UInt8], in root: String) { files[content] = (root, path) }
+
+    /// Adds the files of the tree at `root`.
+    mutating func add(_ manifest: LayerManifest, at root: String) {
+        for entry in manifest.entries {
+            if case .file(_, let content) = entry.kind { add(content, at: entry.path, in: root) }
+        }
+    }
+
+    mutating func add(_ others: FileLocations) { files.merge(others.files) { _, other in other } }
+}
+
+/// Makes the tree of a manifest from other trees that have its files, on all processors.
 struct TreeCopy: Sendable {
     /// Files that a thread takes at a time: neighbours share their open directory.
     private static let batch = 64
 
     let manifest: LayerManifest
-    /// A directory that has all files of the manifest.
-    let source: String
+    /// Has the content of all files of the manifest.
+    var files: FileLocations
     let isStopped: @Sendable () -> Bool
-    /// A tree whose files get a second name where they are equal in path, content and metadata.
-    var donor: (manifest: LayerManifest, path: String)?
-    /// Whether copied files are hashed and compared with the manifest.
-    var verifies = false
+    /// Trees whose files get a second name where they are equal in path, content and metadata.
+    var donors: [(manifest: LayerManifest, path: String)] = []
+    /// The layer that the files come from, if copies are to be hashed and compared with the manifest.
+    var verifiedLayer: Digest?
 
     /// Fills the empty directory `path`, and gives it the metadata of the manifest's root.
     func make(in path: String) throws(SnapshotError) {
@@ -32,21 +48,27 @@ struct TreeCopy: Sendable {
 
     private func makeFiles(_ entries: ArraySlice<LayerEntry>, in path: String) throws(SnapshotError) {
         var builder = try LayerMaterializer(manifest, at: path)
-        let sourceRoot = try FileDescriptor.directory(source)
-        let donorRoot = donor.flatMap { try? FileDescriptor.directory($0.path) }
+        var roots: [String: FileDescriptor] = [:]
+        func opened(_ root: String) throws(SnapshotError) -> FileDescriptor {
+            if let known = roots[root] { return known }
+            let directory = try FileDescriptor.directory(root)
+            roots[root] = directory
+            return directory
+        }
         for entry in entries {
             guard case .file(let size, let content) = entry.kind else { continue }
-            if donor?.manifest.entry(at: entry.path) == entry,
-                let parent = try? donorRoot?.directory(beneath: split(entry.path).parent),
+            if let donor = donors.first(where: { $0.manifest.entry(at: entry.path) == entry }),
+                let parent = try? opened(donor.path).directory(beneath: split(entry.path).parent),
                 (try? builder.link(parent, entry.path, as: entry)) != nil
             {
                 continue
             }
-            let from = try sourceRoot.file(beneath: entry.path, O_RDONLY | O_NONBLOCK)
+            guard let source = files.files[content] else { throw .failed("open", entry.displayPath, code: ENOENT) }
+            let from = try opened(source.root).file(beneath: source.path, O_RDONLY | O_NONBLOCK)
             let to = try builder.makeFile(entry)
             try FileContent.copy(from: from, to: to, size: size, entry.path)
-            if verifies, try FileContent.chunked(to, size: size, entry.path) != content {
-                throw .corruptLayer(manifest.id, "\(entry.displayPath) has other bytes")
+            if let verifiedLayer, try FileContent.chunked(to, size: size, entry.path) != content {
+                throw .corruptLayer(verifiedLayer, "\(entry.displayPath) has other bytes")
             }
             try LayerMaterializer.setMetadata(of: entry, on: to, isOurs: true)
         }

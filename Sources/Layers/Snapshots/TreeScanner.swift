@@ -33,6 +33,12 @@ struct TreeScanner {
     var known = FileDigests()
     /// Contents known from the layers that files were copied from.
     var copied = CopiedContents()
+    /// For a tree that is being written to: a directory to create, into which unknown files are copied before they are
+    /// read. Paths that vanish during the scan are then left out.
+    var spool: String?
+    /// The copies in the `spool`.
+    private(set) var spooled = FileLocations()
+    private let began = time(nil)
 
     private(set) var entries: [LayerEntry] = []
     /// Digests of all files of this scan, for the next.
@@ -60,24 +66,85 @@ struct TreeScanner {
 
     init(form: Form) { self.form = form }
 
+    /// The `digests` that a later scan may rely on.
+    ///
+    /// File times are coarse: a write right after a file was read may leave them as they were.
+    var settledDigests: FileDigests { spool == nil ? digests : digests.unchanged(since: began - 1) }
+
     /// Scans all below `root`; the root's own entry is the last one.
     mutating func scan(_ root: FileDescriptor) throws(SnapshotError) {
         var pending: [[UInt8]] = [[]]
         while let path = pending.popLast() {
-            let directory = try root.directory(beneath: path)
-            for name in try directory.names(display(path)) {
+            let directory: FileDescriptor
+            let names: [[UInt8]]
+            do throws(SnapshotError) {
+                directory = try root.directory(beneath: path)
+                names = try directory.names(display(path))
+            } catch {
+                try ignoreVanished(error)
+                continue
+            }
+            for name in names {
                 let childPath = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
                 guard childPath.count <= LayerManifest.pathBytesMax else {
                     throw .unsupported(path: display(childPath), "its path is longer than 4,095 bytes")
                 }
-                if try scan(name, at: childPath, in: directory) { pending.append(childPath) }
+                do throws(SnapshotError) {
+                    if try scan(name, at: childPath, in: directory) { pending.append(childPath) }
+                } catch { try ignoreVanished(error) }
             }
         }
         var status = stat()
         guard fstat(root.number, &status) == 0 else { throw .last("fstat", "/") }
         entries.append(try entry(at: [], status, attributesOf: root.procPath([UInt8(ascii: ".")]), root))
-        try readFiles(root)
+        guard let spool else {
+            try readFiles(root)
+            return linkGroups()
+        }
+        let vanished = try copyUnread(of: root, to: spool)
+        try readFiles(FileDescriptor.directory(spool))
+        for file in unread {
+            if let content = digests[file.stamp] { spooled.add(content, at: file.path, in: spool) }
+        }
+        groups = groups.mapValues { $0.filter { !vanished.contains($0) } }
         linkGroups()
+        entries = entries.indices.filter { !vanished.contains($0) }.map { entries[$0] }
+    }
+
+    private func ignoreVanished(_ error: SnapshotError) throws(SnapshotError) {
+        guard spool != nil, error.isOfConcurrentChange else { throw error }
+    }
+
+    /// Replaces the unread files by copies; returns the indices of the entries whose files are gone.
+    private mutating func copyUnread(of root: FileDescriptor, to spool: String) throws(SnapshotError) -> Set<Int> {
+        try makeDirectory(spool)
+        var (copies, vanished) = ([Unread](), Set<Int>())
+        for file in unread {
+            var source: FileDescriptor?
+            do throws(SnapshotError) { source = try root.regularFile(beneath: file.path) } catch {
+                try ignoreVanished(error)
+            }
+            guard let source else {
+                vanished.formUnion(unreadNames[file.stamp] ?? [])
+                continue
+            }
+            let target = try FileDescriptor.file("\(spool)/\(file.entry)", O_WRONLY | O_CREAT | O_EXCL, mode: 0o600)
+            var status = stat()
+            guard fstat(source.number, &status) == 0 else { throw .last("fstat", display(file.path)) }
+            do throws(SnapshotError) {
+                try FileContent.copy(from: source, to: target, size: Int64(status.st_size), file.path)
+            } catch {
+                // A file that was truncated meanwhile counts as far as it was copied.
+                guard case .unsupported = error else { throw error }
+            }
+            guard fstat(target.number, &status) == 0 else { throw .last("fstat", spool) }
+            copies.append(
+                Unread(
+                    entry: file.entry, path: Array("\(file.entry)".utf8), size: Int64(status.st_size), stamp: file.stamp
+                ))
+        }
+        unread = copies
+        return vanished
     }
 
     /// Scans one name; returns whether it is a directory to be entered.
@@ -94,7 +161,7 @@ struct TreeScanner {
             sockets.append(path)
             return false
         }
-        let isBare = type == S_IFREG && Self.hasNoAttributes(name, in: directory)
+        let isBare = spool == nil && type == S_IFREG && Self.hasNoAttributes(name, in: directory)
         let entry = try entry(at: path, status, attributesOf: isBare ? nil : directory.procPath(name), directory)
         if let why = objection?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
@@ -229,7 +296,12 @@ struct TreeScanner {
     private mutating func linkGroups() {
         for indices in groups.values where indices.count > 1 {
             let sorted = indices.sorted { entries[$0].path.lexicographicallyPrecedes(entries[$1].path) }
-            for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
+            for index in sorted.dropFirst() {
+                var first = entries[sorted[0]]
+                first.path = entries[index].path
+                // They differ if the file was written to during the scan.
+                if first == entries[index] { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
+            }
         }
     }
 }

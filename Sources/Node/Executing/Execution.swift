@@ -28,6 +28,8 @@ package struct Execution: Sendable {
     package var keyInBuild: CacheKey?
     /// While `key` is such a key: the key that all builds know, which gets the result too.
     var commonKey: CacheKey?
+    /// As in `OperationContext`.
+    package var resetMounts: Set<String> = []
     var priority: Slots.Priority
     /// That of the most urgent build that wanted it when it was placed.
     package var buildPriority = BuildPriority.normal

@@ -47,6 +47,7 @@ package struct ExecutionService: Sendable {
         guard request.operation.isEmpty else {
             var execution = try Self.execution(request, session)
             execution.link = link
+            execution.resetMounts = Set(request.resetMounts)
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }

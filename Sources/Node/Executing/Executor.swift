@@ -272,6 +272,7 @@ package struct Executor: Sendable {
             progress: observer.progress)
         context.buildID = execution.build
         context.ignoresCache = execution.ignoresCache
+        context.resetMounts = execution.resetMounts
         context.leaveBehind = execution.leftovers?.taker
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation

@@ -109,6 +109,7 @@ package struct RemoteExecution: Sendable {
             $0.priority = Int32(execution.buildPriority.rawValue)
             if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }
             $0.debuggable = execution.leftovers != nil
+            $0.resetMounts = execution.resetMounts.sorted()
             $0.movable = execution.shunned != nil
             $0.shunned = execution.shunned?.map(\.rawValue) ?? []
             $0.hasSession_p = execution.session != nil

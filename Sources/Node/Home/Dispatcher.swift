@@ -41,6 +41,8 @@ struct Dispatcher: Sendable {
         /// As in `Execution`.
         var link: AskerLink?
         var keyInBuild: CacheKey?
+        /// As in `Execution`.
+        var resetMounts: Set<String> = []
         /// Hears of the step if it runs at this node.
         var copies: HomeCopies?
         /// The times that the home expects; nil for operations that are no steps.
@@ -94,6 +96,7 @@ struct Dispatcher: Sendable {
             assignment: work.assignment, platform: work.vertex.operation.placedPlatform, segment: work.segment,
             staysHome: hasSecrets || isRepository)
         request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
+        request.sharedMounts = work.vertex.operation.sharedCacheMounts
         var work = work
         // Where nobody else may take the step it runs without what is optional.
         if work.assignment.seeksDevices, !hasSecrets, !dialer.livePeers.isEmpty {
@@ -116,7 +119,9 @@ struct Dispatcher: Sendable {
             await placed(decision.node)
             report(decision, of: work)
             work.shunned = moves.placed(on: decision.node)
+            if decision.isPinned { work.shunned = nil }
             let attempt = await execute(work, on: decision.node)
+            if !request.sharedMounts.isEmpty { await placer.releaseMounts(of: work.assignment.vertex) }
             await placer.ended(on: decision.node)
             let free: PeerID
             switch attempt {
@@ -204,6 +209,7 @@ struct Dispatcher: Sendable {
             isDebuggable: work.isDebuggable)
         execution.shunned = work.shunned
         execution.outlook = work.outlook
+        execution.resetMounts = work.resetMounts
         execution.buildPriority = work.terms.terms.priority
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
         do {

@@ -55,6 +55,9 @@ actor Placer {
     /// The vertex came back from its node.
     func ended(on node: PeerID) { _ = queue.handle(.ended(on: node)) }
 
+    /// The step came back from its node, and no longer uses its cache mounts there.
+    func releaseMounts(of vertex: VertexID) { queue.releaseMounts(of: vertex) }
+
     /// Learns how long a step took.
     func ran(_ name: String, seconds: Double) { _ = queue.handle(.ran(name, seconds: seconds)) }
 

@@ -17,6 +17,8 @@ extension SolverShell {
         var failures = FailureTrees()
         /// Where its steps ran before, so that others run them now.
         var firstRuns = StepPlaces()
+        /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
+        var resetMounts: Set<String> = []
         var terms = BuildTerms()
         /// Names it in the log and in its trace.
         var scope = BuildScope.current

@@ -108,6 +108,8 @@ package actor SolverShell {
     /// The tree of an edge, once it exists somewhere.
     func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
         guard let client = clients[build] else { throw CancellationError() }
+        clients[build]?.resetMounts.formUnion(
+            graph.vertices.filter(\.metadata.ignoreCache).flatMap(\.operation.cacheMounts).map(\.id))
         client.progress.announce(graph)
         try await sources.admit(graph, session: client.session, progress: client.progress)
         let (seconds, unknown) = await dispatcher.placer.expected(of: graph)
@@ -356,6 +358,7 @@ package actor SolverShell {
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
         work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
         work.outlook = solver.outlook(of: id)
+        work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
         work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }

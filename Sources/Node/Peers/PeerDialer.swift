@@ -30,7 +30,7 @@ package enum PeerService: String, Sendable, CaseIterable {
     case live
     /// Has a holder write layers to a cache outside the cluster.
     case cachePush
-    /// Versions of cache mounts.
+    /// Replicas of cache mounts.
     case mounts
     /// Copies of clients' directories.
     case directories

@@ -22,6 +22,8 @@ package struct PlacementRequest: Hashable, Sendable {
     package var staysHome: Bool
     /// The build and priority by which nodes may offer it a spare slot.
     package var step: SlotRequest?
+    /// Ids of its `shared` cache mounts (`MountAffinity`).
+    package var sharedMounts: Set<String> = []
 
     package init(assignment: Assignment, platform: Platform? = nil, segment: [String], staysHome: Bool = false) {
         self.assignment = assignment
@@ -44,6 +46,8 @@ package struct PlacementDecision: Hashable, Sendable {
     package var node: PeerID
     /// Best first; empty when there was nothing to choose.
     package var candidates: [RankedCandidate]
+    /// Whether the step shares a cache mount with another step there, and must not move to a free slot elsewhere.
+    package var isPinned = false
 
     package init(node: PeerID, candidates: [RankedCandidate] = []) {
         self.node = node
@@ -106,6 +110,7 @@ package struct PlacementQueue: Sendable {
     /// Vertices that this home gave to a node and that have not come back.
     private var outstanding: [PeerID: Int] = [:]
     private var receivers = InputReceivers()
+    private var affinity = MountAffinity()
     /// Placements in the order in which they came; the first is being decided.
     private var line: [(id: PlacementID, request: PlacementRequest)] = []
     private var newest = PlacementID(number: 0)
@@ -144,6 +149,9 @@ package struct PlacementQueue: Sendable {
             return []
         }
     }
+
+    /// A placed step has come back from its node, and no longer attracts steps that share its cache mounts.
+    package mutating func releaseMounts(of vertex: VertexID) { affinity.remove(vertex) }
 
     /// The seconds of those steps of the graph that this node knows, and the coarse names of the others.
     package func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
@@ -191,7 +199,8 @@ package struct PlacementQueue: Sendable {
     }
 
     private mutating func choose(for id: PlacementID, _ home: KnownNode, _ peers: [KnownNode]) -> [Effect] {
-        let request = turn(of: id)
+        var request = turn(of: id)
+        request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) was told twice which nodes are there")
         let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.coarse($1)) }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
@@ -208,6 +217,8 @@ package struct PlacementQueue: Sendable {
 
     private mutating func settle(_ decision: PlacementDecision?) -> Effect {
         search = nil
+        var decision = decision
+        if let node = decision?.node { decision?.isPinned = affinity.add(line[0].request, on: node) }
         if let decision, !decision.candidates.isEmpty { receivers.note(line[0].request.assignment, at: decision.node) }
         if let decision { outstanding[decision.node, default: 0] += 1 }
         return Effect(placement: line.removeFirst().id, order: .settle(decision))

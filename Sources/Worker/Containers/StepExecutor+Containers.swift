@@ -29,7 +29,7 @@ extension StepExecutor {
             op.mounts.append(mount)
         }
         let request = try await gather(
-            op.withAbsoluteMounts, resources: nil, inputs: inputs, context: context, isByHand: true)
+            op.withAbsoluteMounts, resources: nil, inputs: inputs, context: context)
         do {
             return try await BlockingThread.run { [self] in
                 try OperationError.ofOperation { try open(request, platform: wanted.platform, released) }

@@ -2,7 +2,7 @@ internal import CLinux
 internal import Files
 internal import Glibc
 
-/// One directory of a cache mount, which is replaced whole or not at all.
+/// One directory of a cache mount.
 package struct CacheMountDirectory: Sendable, Hashable {
     /// The note is an attribute of the directory: it changes in one go and goes with the directory.
     private static let attribute = UserNamespace.notePrefix + "mount"
@@ -37,21 +37,25 @@ package struct CacheMountDirectory: Sendable, Hashable {
         _ = linux_lremovexattr(path, Self.attribute)
     }
 
-    /// Puts a directory that `fill` has filled in its place; no step may use it meanwhile.
+    /// Lets `change` modify the directory, with an empty staging directory on the same file system.
     ///
-    /// After an error or a crash the old directory is there, or the new one, or none; the next start removes the rest.
-    package func replace(fill: (_ path: String) throws -> Void) throws {
-        let new = "\(root)/\(CacheMounts.unfinishedPrefix)next-\(name)"
-        FileTree.remove(new)
-        defer { FileTree.remove(new) }
-        guard mkdir(new, 0o700) == 0 else { throw SystemError("mkdir", new, code: errno) }
-        try fill(new)
-        try remove()
+    /// A directory that does not exist is made aside, and appears only if `change` succeeds.
+    package func update<Value>(_ change: (_ path: String, _ staging: String) throws -> Value) throws -> Value {
+        let aside = "\(root)/\(CacheMounts.unfinishedPrefix)next-\(name)"
+        FileTree.remove(aside)
+        defer { FileTree.remove(aside) }
+        let (new, staging) = (aside + "/new", aside + "/staging")
+        for directory in [aside, new, staging] where mkdir(directory, 0o755) != 0 {
+            throw SystemError("mkdir", directory, code: errno)
+        }
+        guard !isThere else { return try change(path, staging) }
+        let value = try change(new, staging)
         guard rename(new, path) == 0 else { throw SystemError("rename", new, code: errno) }
+        return value
     }
 
     /// Removes it, whole or not at all; no step may use it meanwhile.
-    package func remove() throws {
+    func remove() throws {
         let old = "\(root)/\(CacheMounts.unfinishedPrefix)last-\(name)"
         FileTree.remove(old)
         guard rename(path, old) == 0 || errno == ENOENT else { throw SystemError("rename", path, code: errno) }

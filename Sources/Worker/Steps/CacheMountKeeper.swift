@@ -1,4 +1,5 @@
 package import Ports
+package import Transfer
 
 /// One step's use of one cache mount.
 package struct CacheMountUse: Sendable {
@@ -6,48 +7,57 @@ package struct CacheMountUse: Sendable {
     package let id: String
     /// Equal on all nodes for an equal name with equal initial content.
     package let key: String
-    package let isLocked: Bool
     /// False if the step mounts it read-only.
     package let writes: Bool
-    /// Whether a client starts the processes by hand: it wants to see the directory as it is, and nothing tells their success.
-    package let isByHand: Bool
-    /// The name of the step's build; empty for none.
-    package let build: String
-    /// The build without the cache for which the mount begins anew.
-    package var renewal: String?
+    /// Whether a new directory is filled from a tree of the build, as with `from=`.
+    package let hasInitialContent: Bool
+    /// The `--no-cache` build for which the mount begins empty.
+    package let resetBy: String?
+    /// The step's command and source files.
+    package let sources: StepSources
 }
 
-/// How a step's use of a cache mount ended.
-package enum CacheMountOutcome: Sendable {
-    case succeeded(Duration)
-    /// The step failed, or was cancelled or killed.
-    case failed
-    /// The step never ran.
-    case unused
+/// What a keeper has decided for a step before the step leases a directory.
+package struct CacheMountPlan: Sendable {
+    /// Creates the leased directory with the mount's initial content.
+    package typealias Create = @Sendable () async throws -> Void
+    /// Brings the leased directory up to date and counts the step as its user, unless it throws.
+    package typealias Enter = @Sendable (CacheMountDirectory, _ create: @escaping Create) async throws -> Void
+
+    /// Names a reset of the mount that is due on this node: its directories are given up, once for each name.
+    let reset: String?
+    let enter: Enter
+
+    /// Makes a plan; `reset` is nil if the node's directories stay.
+    package init(reset: String?, enter: @escaping Enter) {
+        self.reset = reset
+        self.enter = enter
+    }
 }
 
 /// The directories of cache mounts, for a keeper.
 package struct CacheMountShelf: Sendable {
+    /// A leased directory, which need not exist, and the end of the lease.
+    package typealias Borrowed = (directory: CacheMountDirectory, giveBack: @Sendable () -> Void)
+
     /// Those that were there at the start.
     package let directories: [CacheMountDirectory]
-    /// Leases the directory that the next step with a key would get, until `giveBack`; nil while a step uses the mount.
-    package let borrow: @Sendable (_ key: String) -> (CacheMountDirectory, giveBack: @Sendable () -> Void)?
+    /// Leases the directory that a `shared` step with a key would get; `reset` is as in `CacheMountPlan`.
+    package let borrow: @Sendable (_ key: String, _ reset: String?) async throws -> Borrowed
 }
 
 /// Keeps the directories of cache mounts in step with those of other nodes; the node implements it.
 package protocol CacheMountKeeper: Sendable {
     /// Waits for a `locked` mount at other nodes; the result gives it back, and is called once, after `leave`.
     func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void
-    /// Makes a directory ready for a step that has leased it; it may be missing before and after.
+    /// Finds the writes of finished steps that a step has to see.
     ///
-    /// - Throws: `CancellationError` only; then the step has not entered.
-    func enter(
-        _ directory: CacheMountDirectory, _ use: CacheMountUse, _ progress: @escaping OperationContext.Progress
-    ) async throws
-    /// Notes that a step which has entered is gone, before its lease ends.
-    func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse, _ outcome: CacheMountOutcome)
+    /// - Throws: `CancellationError` only.
+    func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan
+    /// Notes that a step which has entered is gone, whatever its outcome, before its lease ends.
+    func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse)
     /// Forgets a directory before its first file is removed; returns at once.
     func forget(_ directory: CacheMountDirectory)
-    /// Removes the versions that belong to no directory any more; blocks its thread.
+    /// Removes the snapshots that belong to no directory any more; blocks its thread.
     func tidy()
 }

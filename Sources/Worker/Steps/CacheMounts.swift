@@ -37,8 +37,6 @@ final class CacheMounts: Sendable {
     /// A directory that a step may use until it releases it.
     struct Lease: Sendable {
         let path: String
-        /// The build that has just begun the name anew: no step may fill the directory with older content.
-        let renewal: String?
         fileprivate let key: String
         fileprivate let index: Int
     }
@@ -57,8 +55,6 @@ final class CacheMounts: Sendable {
         var last = -1
         /// Builds that began it anew, the latest ones.
         var renewals: [String] = []
-        /// The last of them, until a step gives a directory back.
-        var renewal: String?
     }
 
     private struct State {
@@ -124,12 +120,12 @@ final class CacheMounts: Sendable {
     /// Takes a directory, waiting while a LOCKED one is in use.
     ///
     /// `build` names a build that ignores the cache: the first time that it comes, the directory is a new one, which stays.
-    func acquire(_ request: Request, renewedFor build: String?) async throws -> Lease {
+    func acquire(_ key: String, _ sharing: Pb_CacheSharingOpt, renewedFor build: String?) async throws -> Lease {
         while true {
             try Task.checkCancellation()
-            if let build { renew(request.key, for: build) }
-            if let lease = take(request.key, request.sharing) { return lease }
-            try await waitForRelease(of: request.key)
+            if let build { renew(key, for: build) }
+            if let lease = take(key, sharing) { return lease }
+            try await waitForRelease(of: key)
         }
     }
 
@@ -139,7 +135,6 @@ final class CacheMounts: Sendable {
                 state.retired[lease.path] = users > 1 ? users - 1 : nil
                 return ([CheckedContinuation<Void, any Error>](), users == 1)
             }
-            state.volumes[lease.key]?.renewal = nil
             switch state.volumes[lease.key]?.uses[lease.index] {
             case .shared(let count) where count > 1: state.volumes[lease.key]?.uses[lease.index] = .shared(count - 1)
             default: state.volumes[lease.key]?.uses[lease.index] = nil
@@ -186,7 +181,6 @@ final class CacheMounts: Sendable {
                 return ([String](), [CheckedContinuation<Void, any Error>]())
             }
             volume.renewals = volume.renewals.suffix(Self.renewalsMax - 1) + [build]
-            volume.renewal = build
             var free: [String] = []
             for number in volume.first..<max(volume.first, volume.last + 1) {
                 let path = path(key, number)
@@ -220,33 +214,26 @@ final class CacheMounts: Sendable {
 
     // MARK: Taking
 
-    /// Takes the first directory of a name as a SHARED user, unless the name has a user or is about to get one.
-    func takeUnused(_ key: String) -> Lease? { take(key, .shared, onlyUnused: true) }
-
-    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt, onlyUnused: Bool = false) -> Lease? {
+    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt) -> Lease? {
         state.withLock { state in
             var volume = state.volumes[key] ?? Volume()
-            guard !onlyUnused || (volume.uses.isEmpty && volume.renewal == nil) else { return nil }
             guard let (number, use) = Self.choose(volume, sharing) else { return nil }
             volume.uses[number] = use
             volume.last = max(volume.last, number)
             state.volumes[key] = volume
-            return Lease(path: path(key, number), renewal: volume.renewal, key: key, index: number)
+            return Lease(path: path(key, number), key: key, index: number)
         }
     }
 
     /// The directory to use and its use from then on; nil while one has to be waited for.
     private static func choose(_ volume: Volume, _ sharing: Pb_CacheSharingOpt) -> (Int, Use)? {
         if sharing == .locked { return volume.uses.isEmpty ? (volume.first, .exclusive) : nil }
-        for number in volume.first...(volume.first + volume.uses.count) {
-            switch (volume.uses[number], sharing) {
-            case (nil, .shared): return (number, .shared(1))
-            case (nil, _): return (number, .exclusive)
-            case (.shared(let count), .shared): return (number, .shared(count + 1))
-            default: continue
-            }
+        // Concurrent SHARED users meet, even if a lower number has become free.
+        for case (let number, .shared(let count)) in volume.uses where sharing == .shared {
+            return (number, .shared(count + 1))
         }
-        return nil
+        let free = (volume.first...(volume.first + volume.uses.count)).first { volume.uses[$0] == nil }
+        return free.map { ($0, sharing == .shared ? .shared(1) : .exclusive) }
     }
 
     private func path(_ key: String, _ number: Int) -> String { "\(root)/\(key)-\(number)" }

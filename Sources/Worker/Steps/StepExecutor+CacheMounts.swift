@@ -5,6 +5,7 @@ internal import LLB
 internal import OCI
 internal import Ports
 internal import Snapshots
+internal import Tasks
 internal import Transfer
 
 /// The directories of `RUN --mount=type=cache`: for steps, and for `du` and `prune`.
@@ -22,6 +23,10 @@ extension StepExecutor {
         let use: CacheMountUse
         /// Gives back the lock of the cluster.
         let unlock: (@Sendable () -> Void)?
+        /// The position of the first mount that shows it.
+        let position: Int
+        /// Nil without a keeper.
+        let plan: CacheMountPlan?
         /// Whether the keeper knows of the step.
         var hasEntered = false
     }
@@ -38,8 +43,9 @@ extension StepExecutor {
     /// Lets a keeper see every use of a cache mount; call it before the first step.
     package func keepCacheMounts<Keeper: CacheMountKeeper>(by make: (CacheMountShelf) -> Keeper) -> Keeper {
         let directories = caches.kept().map { caches.directory(at: caches.path(of: $0.name)) }
-        let shelf = CacheMountShelf(directories: directories) { [weak caches] key in
-            guard let caches, let lease = caches.takeUnused(key) else { return nil }
+        let shelf = CacheMountShelf(directories: directories) { [weak caches] key, reset in
+            guard let caches else { throw CancellationError() }
+            let lease = try await caches.acquire(key, .shared, renewedFor: reset)
             return (caches.directory(at: lease.path), { caches.release(lease) })
         }
         let keeper = make(shelf)
@@ -48,7 +54,7 @@ extension StepExecutor {
     }
 
     /// Takes each cache directory once, in an order that is the same for all steps: none waits for itself or in a circle.
-    func acquireCaches(_ request: inout Request, isByHand: Bool) async throws {
+    func acquireCaches(_ request: inout Request) async throws {
         var wanted: [String: (request: CacheMounts.Request, positions: [Int])] = [:]
         for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
             guard mount.input < request.inputs.count else {
@@ -60,24 +66,23 @@ extension StepExecutor {
             wanted[wish.key, default: (wish, [])].request.merge(wish)
             wanted[wish.key]?.positions.append(position)
         }
-        let context = request.context
+        guard !wanted.isEmpty else { return }
+        let (context, sources) = (request.context, sources(of: request))
         do {
             for (_, (wish, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
+                let isReset = context.ignoresCache || context.resetMounts.contains(wish.id)
                 let use = CacheMountUse(
-                    id: wish.id, key: wish.key, isLocked: wish.sharing == .locked,
-                    writes: positions.contains { !request.mounts[$0].readonly }, isByHand: isByHand,
-                    build: context.buildID,
-                    renewal: context.ignoresCache && !context.buildID.isEmpty ? context.buildID : nil)
-                let held = try await WaitNotice.during(
-                    "waiting for the cache mount \(wish.id), which another step has locked", context.progress
-                ) { _ in try await acquire(wish, use) }
+                    id: wish.id, key: wish.key, writes: positions.contains { !request.mounts[$0].readonly },
+                    hasInitialContent: request.mounts[positions[0]].input >= 0,
+                    resetBy: isReset && !context.buildID.isEmpty ? context.buildID : nil, sources: sources)
+                let held = try await acquire(wish, use, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
             }
-            await enter(&request.heldCaches, context.progress)
+            try await enter(&request)
             try Task.checkCancellation()
         } catch {
-            for held in request.heldCaches { release(held, .unused) }
+            for held in request.heldCaches { release(held) }
             throw error
         }
     }
@@ -94,47 +99,88 @@ extension StepExecutor {
         return "\(only.path) \(only.uid) \(only.gid) \(only.mode)"
     }
 
-    private func acquire(_ wish: CacheMounts.Request, _ wanted: CacheMountUse) async throws -> HeldCache {
-        let unlock = wanted.isLocked ? try await caches.keeper?.lock(wanted) : nil
+    /// The files that the build has added to the trees of a step; layers with a blob are those of base images.
+    private func sources(of request: Request) -> StepSources {
+        var sources = StepSources(command: request.op.meta.args)
+        for mount in request.mounts.reversed() + [request.root]
+        where mount.mountType == .bind && request.inputs.indices.contains(Int(mount.input)) {
+            for layer in request.inputs[Int(mount.input)].layers.reversed() where layer.blob == nil {
+                guard let manifest = try? snapshots.manifest(of: layer.id) else { continue }
+                sources.add(
+                    manifest, selector: StepMounts.components(mount.selector), at: StepMounts.components(mount.dest))
+            }
+        }
+        return sources
+    }
+
+    private func acquire(
+        _ wish: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
+    ) async throws -> HeldCache {
+        let (keeper, notice) = (caches.keeper, "waiting for the cache mount \(wish.id), which another step has locked")
+        let unlock = try await WaitNotice.during(notice, context.progress) { _ in
+            wish.sharing == .locked ? try await keeper?.lock(use) : nil
+        }
         do {
-            let lease = try await caches.acquire(wish, renewedFor: wanted.renewal)
-            var use = wanted
-            use.renewal = lease.renewal ?? wanted.renewal
-            return HeldCache(lease: lease, use: use, unlock: unlock)
+            // After the lock: its last holder has finished writing.
+            let plan = try await keeper?.prepare(use, context)
+            let lease = try await WaitNotice.during(notice, context.progress) { _ in
+                try await caches.acquire(wish.key, wish.sharing, renewedFor: plan == nil ? use.resetBy : plan?.reset)
+            }
+            return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
         } catch {
             unlock?()
             throw error
         }
     }
 
-    /// Has the keeper make all directories ready, side by side; only a cancelled step leaves one out.
-    private func enter(_ all: inout [HeldCache], _ progress: @escaping OperationContext.Progress) async {
-        guard let keeper = caches.keeper, !all.isEmpty else { return }
-        let wanted = all.map { (caches.directory(at: $0.lease.path), $0.use) }
-        let entered = await withTaskGroup(of: Int?.self) { group in
-            for (index, (directory, use)) in wanted.enumerated() {
-                group.addTask { (try? await keeper.enter(directory, use, progress)).map { index } }
+    /// Makes all directories of a step ready, side by side.
+    private func enter(_ request: inout Request) async throws {
+        let results = await withTaskGroup(of: Result<Int, any Error>.self) { [request] group in
+            for (index, held) in request.heldCaches.enumerated() {
+                group.addTask { [self] in
+                    let create: CacheMountPlan.Create = { [self] in
+                        try await BlockingThread.run { [self] in
+                            try OperationError.ofOperation { try populate(held, of: request) }
+                        }
+                    }
+                    do {
+                        let directory = caches.directory(at: held.lease.path)
+                        if let plan = held.plan { try await plan.enter(directory, create) } else { try await create() }
+                        return .success(index)
+                    } catch { return .failure(error) }
+                }
             }
-            return await group.reduce(into: [Int]()) { if let index = $1 { $0.append(index) } }
+            return await group.reduce(into: [Result<Int, any Error>]()) { $0.append($1) }
         }
-        for index in entered { all[index].hasEntered = true }
+        for case .success(let index) in results { request.heldCaches[index].hasEntered = true }
+        for case .failure(let error) in results { throw error }
+    }
+
+    /// Creates a directory with its initial content, unless it exists; blocks its thread.
+    private func populate(_ held: HeldCache, of request: Request) throws {
+        let mount = request.mounts[held.position]
+        try caches.populate(held.lease) { path in
+            guard mount.input >= 0 else { return }
+            let view = try snapshots.view(of: request.inputs[Int(mount.input)])
+            defer { view.release() }
+            let source = try StepMounts.locate(mount.selector, in: view.path, wantsDirectory: true)
+            try TreeCopier(.init()).copyContents(of: source, into: path)
+        }
     }
 
     /// Gives back what a step had, and notes the use of each directory by one of the mounts that showed it.
-    func releaseCaches(of request: Request, _ outcome: CacheMountOutcome = .failed) {
+    func releaseCaches(of request: Request) {
         let now = Int64(time(nil))
         for held in request.heldCaches {
-            if let position = request.caches.filter({ $0.value.path == held.lease.path }).keys.min() {
-                let command = request.op.meta.args.joined(separator: " ")
-                KeptDirectory(path: held.lease.path).noteUse(
-                    "cached mount \(request.mounts[position].dest) from exec \(command)", at: now)
-            }
-            release(held, outcome)
+            let command = request.op.meta.args.joined(separator: " ")
+            KeptDirectory(path: held.lease.path).noteUse(
+                "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
+            release(held)
         }
     }
 
-    private func release(_ held: HeldCache, _ outcome: CacheMountOutcome) {
-        if held.hasEntered { caches.keeper?.leave(caches.directory(at: held.lease.path), held.use, outcome) }
+    private func release(_ held: HeldCache) {
+        if held.hasEntered { caches.keeper?.leave(caches.directory(at: held.lease.path), held.use) }
         caches.release(held.lease)
         held.unlock?()
     }

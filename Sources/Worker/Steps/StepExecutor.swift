@@ -81,9 +81,7 @@ package final class StepExecutor: Sendable {
         try Emulation.check(platform)
         let request = try await gather(
             op.withAbsoluteMounts, resources: resources, inputs: inputs, context: context, share: share)
-        let start = ContinuousClock.now
-        var outcome = CacheMountOutcome.failed
-        defer { releaseCaches(of: request, outcome) }
+        defer { releaseCaches(of: request) }
         let cancellation = try CancellationSignal()
         let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
         return try await withTaskCancellationHandler {
@@ -104,7 +102,6 @@ package final class StepExecutor: Sendable {
             }
             accepted.finish()
             await serving
-            if case .success = result { outcome = .succeeded(.now - start) }
             return try result.get()
         } onCancel: {
             cancellation.raise()
@@ -139,7 +136,7 @@ package final class StepExecutor: Sendable {
 
     func gather(
         _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
-        share: StepShare = StepShare(), isByHand: Bool = false
+        share: StepShare = StepShare()
     ) async throws -> Request {
         var op = written
         // Relative destinations are below the working directory.
@@ -165,7 +162,7 @@ package final class StepExecutor: Sendable {
         }
         request.environmentSecrets = try await variables(of: op.secretenv, context)
         request.mounts = try await withoutMissingAgents(sorted, context)
-        try await acquireCaches(&request, isByHand: isByHand)
+        try await acquireCaches(&request)
         return request
     }
 
@@ -298,7 +295,7 @@ package final class StepExecutor: Sendable {
         try NetworkFiles.write(
             into: bundle, hostname: hostname(request.op.meta), extraHosts: request.op.meta.extraHosts)
         for file in NetworkFiles.all { mounts.addFile("\(bundle)/\(file.name)", at: file.destination) }
-        try mounts.add(request.mounts, caches: request.caches, cacheStore: caches, secrets: request.secrets)
+        try mounts.add(request.mounts, caches: request.caches, secrets: request.secrets)
         for mount in request.devices.mounts { mounts.addDevice(mount) }
         return root
     }

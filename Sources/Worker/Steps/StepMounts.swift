@@ -53,7 +53,7 @@ final class StepMounts {
 
     /// Adds the mounts besides the root, parents first.
     func add(
-        _ all: [Pb_Mount], caches: [Int: CacheMounts.Lease], cacheStore: CacheMounts, secrets: Secrets
+        _ all: [Pb_Mount], caches: [Int: CacheMounts.Lease], secrets: Secrets
     ) throws {
         for (position, mount) in all.enumerated() {
             let nested = all.contains { Self.isBelow(Self.components($0.dest), Self.components(mount.dest)) }
@@ -61,7 +61,9 @@ final class StepMounts {
             case .bind: try addBind(mount, hasNested: nested)
             case .cache:
                 guard let lease = caches[position] else { preconditionFailure("no lease for cache mount \(position)") }
-                try addCache(mount, lease, cacheStore)
+                append(
+                    bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), at: mount.dest,
+                    content: lease.path)
             case .tmpfs: addTmpfs(mount)
             case .secret: try addSecret(mount, position, secrets)
             case .ssh: try addSocket(mount, position)
@@ -199,17 +201,6 @@ final class StepMounts {
         append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), at: mount.dest, content: source)
     }
 
-    private func addCache(_ mount: Pb_Mount, _ lease: CacheMounts.Lease, _ store: CacheMounts) throws {
-        try store.populate(lease) { path in
-            guard mount.input >= 0 else { return }
-            let view = try snapshots.view(of: try input(mount))
-            defer { view.release() }
-            let source = try Self.locate(mount.selector, in: view.path, wantsDirectory: true)
-            try TreeCopier(.init()).copyContents(of: source, into: path)
-        }
-        append(bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), at: mount.dest, content: lease.path)
-    }
-
     private func addTmpfs(_ mount: Pb_Mount) {
         let size = mount.tmpfsOpt.size
         let options = ["nosuid"] + (mount.readonly ? ["ro"] : []) + (size > 0 ? ["size=\(size)"] : [])
@@ -270,7 +261,7 @@ final class StepMounts {
     }
 
     /// The real path of a selector inside a tree; links in it never lead out.
-    private static func locate(_ selector: String, in root: String, wantsDirectory: Bool) throws -> String {
+    static func locate(_ selector: String, in root: String, wantsDirectory: Bool) throws -> String {
         guard !components(selector).isEmpty else { return root }
         let tree = try RootedTree(root)
         guard try tree.resolve(selector).exists else { throw OperationError.notFound(path: selector) }

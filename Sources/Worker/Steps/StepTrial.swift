@@ -1,3 +1,4 @@
+internal import CLinux
 package import ClusterModel
 internal import Files
 internal import Glibc

@@ -1,53 +1,78 @@
 package import ClusterModel
 internal import OCI
 internal import Peers
+internal import Ports
 internal import Solver
+internal import Tasks
+internal import Transfer
 
 /// The answers to other nodes.
 extension ClusterMounts {
-    /// How often an answer that waits for a version looks whether it is there.
-    private static let lookPeriod = Duration.milliseconds(10)
-    /// Looks between two signs of life: several of those fit in `MountPeers.silenceLimit`.
-    private static let looksPerSign = 25
-
     /// Serves one stream of the service `mounts`; `isDraining` tells whether this node may leave.
     package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
-        guard let bytes = try await MountPeers.next(on: stream) else { throw PeerCallError.ended }
-        let (name, message) = try MountMessage.decode(bytes)
+        let request = try await withTimeLimit(MountPeers.idleTimeout) { try await MountPeers.receive(on: stream) }
+        guard let bytes = request ?? nil else { throw PeerCallError.ended }
+        let (key, message) = try MountMessage.decode(bytes)
+        var refusal = ""
         switch message {
-        case .find:
-            try await awaitVersions(of: name, on: stream)
-            try await stream.send(MountMessage.offers(offers(of: name) + peers.heard(of: name)).encoded(about: name))
-        case .tell(let version): peers.note(version, of: name, at: peer)
-        case .doubt(let layer): jobs.start { await self.check(layer) }
-        case .spare(let spare):
-            // A node of another architecture has another name for it.
-            if MountPeers.name(of: spare.key) == name { spares.accept(spare, from: peer, into: self) }
-        case .keep(let spare):
-            var refusal = MountPeers.name(of: spare.key) == name ? "" : "it has another architecture"
-            if refusal.isEmpty, !isDraining() {
-                do { try await spares.keep(spare, from: peer, self) } catch { refusal = "\(error)" }
+        case .find(let generation):
+            adopt(generation, of: key)
+            if replicas(of: key).contains(where: \.facts.hasUnsavedWrites) {
+                try await working(on: stream, about: key) {
+                    for mount in self.replicas(of: key) { await self.save(mount) }
+                }
             }
-            // After the version is here: a drain that begins later finds it, and gives it on.
+            try await stream.send(MountMessage.status(status(of: key)).encoded(about: key))
+            return await stream.finish()
+        case .open(let generation, let vector):
+            let held = HeldLayers(layers.snapshots)
+            defer {
+                held.release()
+                jobs.start { await self.tidyAside() }
+            }
+            let found = snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held)
+            try await stream.send(MountMessage.snapshot(found).encoded(about: key))
+            _ = try? await withTimeLimit(MountPeers.workTimeout) { try await MountPeers.receive(on: stream) }
+            return await stream.finish()
+        case .verify(let layer):
+            try await working(on: stream, about: key) {
+                for mount in self.replicas(of: key) where mount.facts.snapshot?.layer.id == layer {
+                    try? await mount.inTurn { await self.verifySnapshot(of: mount) }
+                    await self.save(mount)
+                }
+            }
+        case .replicate(let id, let bytes, let isUrgent):
+            let offer = MountSpares.Offer(key: key, id: id, bytes: bytes, holder: peer)
+            if !settings.isShared(id) {
+                refusal = "--local-cache-mount names the mount"
+            } else if !isUrgent {
+                spares.accept(offer, into: self)
+            } else if !isDraining() {
+                do { try await working(on: stream, about: key) { try await self.spares.keep(offer, self) } } catch {
+                    refusal = "\(error)"
+                }
+            }
+            // After the writes are here: a drain that begins later finds them, and passes them on.
             if isDraining() { refusal = "it is draining" }
-            try await stream.send(MountMessage.kept(refusal: refusal).encoded(about: name))
-        case .committing, .offers, .kept: throw PeerCallError.malformed("an answer instead of a question")
+        case .status, .snapshot, .done, .working: throw PeerCallError.malformed("an answer instead of a request")
         }
+        try await stream.send(MountMessage.done(refusal: refusal).encoded(about: key))
         await stream.finish()
     }
 
-    /// Waits until the steps that have ended here have their version, also those of a time when this node was alone.
-    ///
-    /// It does not wait for the mount's turn: a step may have that, and wait for the very node that asks.
-    private func awaitVersions(of name: Digest, on stream: any PeerStream) async throws {
-        let due = all.filter { $0.name == name && isCommitDue($0) }.map { ($0, $0.facts.state.stamp) }
-        for (mount, _) in due { jobs.start { await self.settle(mount) } }
-        let end = ContinuousClock.now + MountPeers.commitLimit
-        var looks = 0
-        while ContinuousClock.now < end, due.contains(where: { isCommitDue($0) && $0.facts.state.stamp == $1 }) {
-            if looks % Self.looksPerSign == 0 { try await stream.send(MountMessage.committing.encoded(about: name)) }
-            looks += 1
-            try await Task.sleep(for: Self.lookPeriod)
+    /// Runs `work` as a job, which outlives the request, and tells the requester meanwhile that this node is alive.
+    private func working(
+        on stream: any PeerStream, about key: String, _ work: @escaping @Sendable () async throws -> Void
+    ) async throws {
+        let end = Promise<Bool>()
+        jobs.start {
+            do {
+                try await work()
+                end.fulfil(true)
+            } catch { end.fail(error) }
+        }
+        while try await withTimeLimit(MountPeers.idleTimeout / 10, { try await end.value }) == nil {
+            try await stream.send(MountMessage.working.encoded(about: key))
         }
     }
 }

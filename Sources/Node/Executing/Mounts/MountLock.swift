@@ -8,7 +8,7 @@ internal import Solver
 /// The lock of a `locked` cache mount in the whole cluster: a claim of its name that never has an outcome.
 ///
 /// A holder that dies or hangs loses it as it loses any claim. Each node has a directory of its own, so two holders in a
-/// divided cluster damage nothing: one of their versions counts.
+/// divided cluster damage nothing: their writes are merged like those to a `shared` mount.
 struct MountLock: Sendable {
     /// How often the holder looks whether another node has become the arbiter.
     private static let lookPeriod = Duration.milliseconds(250)
@@ -51,7 +51,7 @@ struct MountLock: Sendable {
             var known: Set<PeerID?> = [first]
             repeat {
                 let members = dialer.livePeers.map(\.id) + [dialer.selfID]
-                for arbiter in MountRegister.asked(for: key.digest, among: members).prefix(2)
+                for arbiter in RendezvousHash.ranked(members, for: key.digest).prefix(2)
                 where known.insert(arbiter).inserted {
                     group.addTask {
                         let answer = try? await claims.acquire(key, nil, from: arbiter) { _ in }

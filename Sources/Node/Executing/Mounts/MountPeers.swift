@@ -3,107 +3,110 @@ internal import Gossip
 internal import OCI
 internal import Peers
 internal import Solver
-internal import Synchronization
 internal import Tasks
 
-/// Asks other nodes for versions of cache mounts, and tells them of those here: the shell of `MountRegister`.
-final class MountPeers: Sendable {
-    /// A node that says nothing for so long is left out: versions are only advice.
-    static let silenceLimit = Duration.seconds(2)
-    /// How long a step waits for a node that says that it is making a version.
-    static let commitLimit = Duration.seconds(30)
+/// The calls of the peer service `mounts`.
+struct MountPeers: Sendable {
+    /// How long a member may send nothing; one that membership declares dead is given up at once.
+    static let idleTimeout = Duration.seconds(30)
+    /// How long a node may work on an answer: a snapshot or a merge of the largest mount on a slow disk.
+    static let workTimeout = Duration.seconds(1_800)
+    /// Tries of a call whose link breaks, or of a merge whose transfer fails.
+    static let attemptsMax = 3
+    /// How often waits look at their condition; also the pause before a retry.
+    static let pollPeriod = Duration.milliseconds(200)
 
-    private let dialer: any PeerDialer
-    private let register = Mutex(MountRegister())
+    let dialer: any PeerDialer
 
-    init(dialer: any PeerDialer) { self.dialer = dialer }
-
-    /// The name of a mount in the cluster.
-    ///
-    /// Nodes of different architectures share nothing: package managers keep compiled code under the same paths.
-    static func name(of key: String) -> Digest {
-        Digest.of(Array("cache mount \(Platform.host.architecture) \(key)".utf8))
-    }
-
-    /// The versions that other nodes have told this one of.
-    func heard(of mount: Digest) -> [MountOffer] { register.withLock { $0.offers(of: mount) } }
-
-    func note(_ version: MountVersion?, of mount: Digest, at holder: PeerID) {
-        register.withLock { $0.note(version, of: mount, at: holder) }
-    }
-
-    /// The versions of other nodes, and the nodes that did not answer in time.
-    func find(_ mount: Digest) async -> (offers: [MountOffer], silent: [PeerID]) {
-        let (own, live) = (dialer.selfID, dialer.livePeers.map(\.id))
-        let asked = MountRegister.asked(for: mount, among: live + [own]).filter { $0 != own }
-        var answers = [(from: own, offers: heard(of: mount))]
-        var silent: [PeerID] = []
-        await withTaskGroup(of: (PeerID, [MountOffer]?).self) { group in
-            for peer in asked { group.addTask { (peer, await self.offers(of: mount, at: peer)) } }
-            for await (peer, offers) in group {
-                if let offers { answers.append((peer, offers)) } else { silent.append(peer) }
-            }
-        }
-        return (MountRegister.trusted(answers, asked: Set(asked), live: Set(live)), silent.sorted())
-    }
-
-    /// Nil when the peer is too late; one that refuses, as older nodes do, has no version.
-    private func offers(of mount: Digest, at peer: PeerID) async -> [MountOffer]? {
-        do {
-            guard let stream = try await open(.find, about: mount, to: peer) else { return nil }
-            defer { stream.reset() }
-            let end = ContinuousClock.now + Self.commitLimit
-            while ContinuousClock.now < end, let bytes = try await Self.next(on: stream) {
-                if case .offers(let offers) = try MountMessage.decode(bytes).message { return offers }
-            }
-            return nil
-        } catch {
-            return []
-        }
-    }
-
-    /// Tells the nodes that are asked for a mount of the version here, unless this node is asked itself.
-    func tell(_ version: MountVersion?, of mount: Digest) async {
-        let asked = MountRegister.asked(for: mount, among: dialer.livePeers.map(\.id) + [dialer.selfID])
-        if !asked.contains(dialer.selfID) { await send(.tell(version), about: mount, to: asked) }
-    }
-
-    /// Sends a message that has no answer; returns when the peers have read it, or are late.
-    func send(_ message: MountMessage, about mount: Digest, to peers: [PeerID]) async {
-        await withTaskGroup(of: Void.self) { group in
+    /// The status of a mount at each of `peers`; nil for those that did not answer.
+    func find(_ key: String, _ generation: MountGeneration, at peers: [PeerID]) async -> [(PeerID, MountStatus?)] {
+        await withTaskGroup(of: (PeerID, MountStatus?).self) { group in
             for peer in peers {
                 group.addTask {
-                    guard let stream = try? await self.open(message, about: mount, to: peer) else { return }
-                    _ = try? await Self.next(on: stream)
-                    stream.reset()
+                    guard
+                        case .status(let status) = try? await call(
+                            .find(generation), about: key, at: peer, then: { $0 })
+                    else { return (peer, nil) }
+                    return (peer, status)
                 }
             }
+            return await group.reduce(into: [(PeerID, MountStatus?)]()) { $0.append($1) }
         }
     }
 
-    /// Nil when the time is over.
-    func open(_ message: MountMessage, about mount: Digest, to peer: PeerID) async throws -> (any PeerStream)? {
-        try await withTimeLimit(Self.silenceLimit) { [dialer] in
-            let stream = try await dialer.open(.mounts, to: peer)
-            do { try await stream.send(message.encoded(about: mount)) } catch {
-                stream.reset()
-                throw error
+    /// Sends a request that `done` answers.
+    ///
+    /// - Throws: the peer's refusal, or the failure of the call.
+    func request(_ message: MountMessage, about key: String, at peer: PeerID) async throws {
+        guard case .done(let refusal) = try await call(message, about: key, at: peer, then: { $0 }) else {
+            throw PeerCallError.malformed("an answer to another request")
+        }
+        guard refusal.isEmpty else { throw VertexFailure(refusal) }
+    }
+
+    /// Sends a request and runs `body` with the answer while the stream stays open.
+    func call<Value>(
+        _ message: MountMessage, about key: String, at peer: PeerID, then body: (MountMessage) async throws -> Value
+    ) async throws -> Value {
+        var attempt = 1
+        while true {
+            let (stream, answer): (any PeerStream, MountMessage)
+            do { (stream, answer) = try await ask(message.encoded(about: key), at: peer) } catch {
+                if case PeerCallError.timedOut = error { throw error }
+                guard attempt < Self.attemptsMax, dialer.isLive(peer) else { throw error }
+                attempt += 1
+                try await Task.sleep(for: Self.pollPeriod)
+                continue
             }
-            await stream.finish()
-            return stream
+            defer { stream.reset() }
+            return try await body(answer)
         }
     }
 
-    /// The next message; nil when the time is over.
-    static func next(on stream: any PeerStream) async throws -> [UInt8]? {
-        try await withTimeLimit(silenceLimit) {
-            let bytes = try await withTaskCancellationHandler {
-                try await stream.receive()
-            } onCancel: {
-                stream.reset()
+    private func ask(_ request: [UInt8], at peer: PeerID) async throws -> (any PeerStream, MountMessage) {
+        let stream = try await whileLive(peer) { try await dialer.open(.mounts, to: peer) }
+        do {
+            try await stream.send(request)
+            let end = ContinuousClock.now + Self.workTimeout
+            while ContinuousClock.now < end {
+                guard let bytes = try await whileLive(peer, { try await Self.receive(on: stream) }) else {
+                    throw PeerCallError.ended
+                }
+                let answer = try MountMessage.decode(bytes).message
+                if answer != .working { return (stream, answer) }
             }
-            guard let bytes else { throw PeerCallError.ended }
-            return bytes
+            throw PeerCallError.timedOut(service: PeerService.mounts.rawValue, peer)
+        } catch {
+            stream.reset()
+            throw error
+        }
+    }
+
+    /// Runs `work` for at most `idleTimeout`, and only as long as the peer is a live member.
+    private func whileLive<Value: Sendable>(
+        _ peer: PeerID, _ work: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        try await withThrowingTaskGroup(of: Value.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { try await work() }
+            group.addTask {
+                let end = ContinuousClock.now + Self.idleTimeout
+                repeat {
+                    try await Task.sleep(for: Self.pollPeriod)
+                } while ContinuousClock.now < end && dialer.isLive(peer)
+                throw PeerCallError.timedOut(service: PeerService.mounts.rawValue, peer)
+            }
+            guard let value = try await group.next() else { throw CancellationError() }
+            return value
+        }
+    }
+
+    /// The next message of a stream, which a cancellation resets.
+    static func receive(on stream: any PeerStream) async throws -> [UInt8]? {
+        try await withTaskCancellationHandler {
+            try await stream.receive()
+        } onCancel: {
+            stream.reset()
         }
     }
 }

@@ -8,30 +8,32 @@ internal import Ports
 internal import Snapshots
 internal import Solver
 internal import Synchronization
+internal import Transfer
 internal import Worker
 
-/// Copies of cache mounts on nodes that do not use them yet: a first step there waits for no fetch, and a version outlives
-/// its node.
+/// Replicas of cache mounts that no step has asked for: a first step there waits for no transfer, and writes outlive
+/// their node.
 ///
 /// A spare costs builds nothing: an idle node takes it, behind all else on the links, into room that nobody wants.
 final class MountSpares: Sendable {
-    /// A version of a peer, with the names that steps know its mount by.
-    struct Spare: Hashable, Sendable {
+    /// A peer's replica, with the names that steps know its mount by.
+    struct Offer: Hashable, Sendable {
         var key: String
         var id: String
-        var version: MountVersion
+        var bytes: Int64
+        var holder: PeerID
     }
 
-    /// Directory and version take at most this part of the room that a node has left.
+    /// Nodes that are offered a spare, by rendezvous hashing: all of a small cluster.
+    static let nodesMax = 8
+    /// Directory and snapshot take at most this part of the room that a node has left.
     static let roomPart: Int64 = 10
-    /// Mounts whose spares wait for this node to be idle; further ones are left out.
+    /// Offers that wait for this node to be idle; further ones are left out.
     static let waitingMax = 64
-    /// A directory that a step has left within this time stays: the step's build may come back to it.
-    static let restTime = Duration.seconds(600)
     private static let lookPeriod = Duration.seconds(1)
 
     private struct State {
-        var waiting: [(spare: Spare, holder: PeerID)] = []
+        var waiting: [Offer] = []
         var isWorking = false
     }
 
@@ -45,27 +47,29 @@ final class MountSpares: Sendable {
         self.isIdle = isIdle
     }
 
-    /// Offers a directory's version to the nodes that are asked for its mount, once no step has left it for a while.
+    /// Offers a replica to other nodes, once no step has left it for a while.
     func offer(_ mount: KeptMount, of mounts: ClusterMounts) {
-        let job = "spare of \(mount.directory.name)"
+        let (job, key) = ("spare of \(mount.directory.name)", mount.directory.key)
         mounts.jobs.cancel(job)
         mounts.jobs.start(job) {
-            guard (try? await Task.sleep(for: mounts.settings.spareDelay)) != nil,
-                let version = mount.facts.state.version
+            guard (try? await Task.sleep(for: mounts.settings.spareDelay)) != nil, let snapshot = mount.facts.snapshot
             else { return }
-            let own = mounts.dialer.selfID
-            let asked = MountRegister.asked(for: mount.name, among: mounts.dialer.livePeers.map(\.id) + [own])
-            let spare = Spare(key: mount.directory.key, id: mount.facts.id, version: version)
-            await mounts.peers.send(.spare(spare), about: mount.name, to: asked.filter { $0 != own })
+            let (own, members) = (mounts.dialer.selfID, mounts.dialer.livePeers.map(\.id))
+            let ranked = RendezvousHash.ranked(members + [own], for: ClusterMounts.name(of: key))
+            let message = MountMessage.replicate(id: mount.facts.id, bytes: snapshot.layer.bytes, isUrgent: false)
+            await withDiscardingTaskGroup { group in
+                for node in ranked.prefix(Self.nodesMax) where node != own {
+                    group.addTask { try? await mounts.peers.request(message, about: key, at: node) }
+                }
+            }
         }
     }
 
-    /// Takes a peer's offer later, unless another one for the mount follows; one spare comes at a time.
-    func accept(_ spare: Spare, from holder: PeerID, into mounts: ClusterMounts) {
-        guard wants(spare, mounts) else { return }
+    /// Takes a peer's offer later; one spare comes at a time.
+    func accept(_ offer: Offer, into mounts: ClusterMounts) {
         let begins = state.withLock { state in
-            state.waiting.removeAll { $0.spare.key == spare.key }
-            if state.waiting.count < Self.waitingMax { state.waiting.append((spare, holder)) }
+            state.waiting.removeAll { $0.key == offer.key && $0.holder == offer.holder }
+            if state.waiting.count < Self.waitingMax { state.waiting.append(offer) }
             defer { state.isWorking = true }
             return !state.isWorking
         }
@@ -82,75 +86,48 @@ final class MountSpares: Sendable {
                 state.isWorking = !state.waiting.isEmpty
                 return state.isWorking ? state.waiting.removeFirst() : nil
             }
-            guard let (spare, holder) = next else { return }
-            do { try await take(spare, from: holder, mounts) } catch {
+            guard let offer = next else { return }
+            let (free, bytes) = (
+                DiskKeeper.space(at: mounts.layers.snapshots.root)?.free ?? 0, room(for: offer, mounts)
+            )
+            guard bytes <= free / Self.roomPart, await !mounts.copies.disk.lacksRoom(for: bytes) else { continue }
+            do { try await replicate(offer, mounts) } catch {
                 mounts.logger.debug(
-                    "a spare of a cache mount did not come", metadata: ["id": "\(spare.id)", "error": "\(error)"])
+                    "a spare of a cache mount did not come", metadata: ["id": "\(offer.id)", "error": "\(error)"])
             }
-            await mounts.tidyAside()
         }
     }
 
-    private func wants(_ spare: Spare, _ mounts: ClusterMounts) -> Bool {
-        mounts.settings.isShared(spare.id)
-            && mounts.all.filter { $0.directory.key == spare.key }.map(\.facts).allSatisfy { facts in
-                facts.state.takesSpare(spare.version) && facts.left.map { $0 + Self.restTime < .now } ?? true
-            }
-    }
-
-    private func take(_ spare: Spare, from holder: PeerID, _ mounts: ClusterMounts) async throws {
-        let (copies, layer) = (mounts.copies, spare.version.layer)
-        let free = DiskKeeper.space(at: copies.fetcher.snapshots.root)?.free ?? 0
-        guard wants(spare, mounts), 2 * layer.bytes <= free / Self.roomPart,
-            await !copies.disk.lacksRoom(for: 2 * layer.bytes)
-        else { return }
-        try await install(spare, from: holder, mounts) { _ in wants(spare, mounts) }
-    }
-
-    /// Takes the version of a node that leaves, at once, unless this node has it or a newer one.
+    /// Merges the replica of a node that leaves, at once.
     ///
-    /// - Throws: why this node has neither afterwards.
-    func keep(_ spare: Spare, from holder: PeerID, _ mounts: ClusterMounts) async throws {
-        let (name, stamp) = (MountPeers.name(of: spare.key), spare.version.stamp)
-        var isKept: Bool { mounts.offers(of: name).contains { !stamp.isNewer(than: $0.version.stamp) } }
-        guard mounts.settings.isShared(spare.id) else { throw VertexFailure("--local-cache-mount names the mount") }
-        guard !isKept else { return }
-        guard await mounts.copies.disk.makeRoom(forCopyOf: 2 * spare.version.layer.bytes) else {
+    /// - Throws: why this node lacks some of its writes afterwards.
+    func keep(_ offer: Offer, _ mounts: ClusterMounts) async throws {
+        guard await mounts.copies.disk.makeRoom(forCopyOf: room(for: offer, mounts)) else {
             throw VertexFailure("its disk has no room")
         }
-        try await install(spare, from: holder, mounts) { state in
-            state.isIdle && state.isBetter(stamp, for: MountState.Step(build: 0, isLocked: true))
-        }
-        await mounts.peers.tell(mounts.offers(of: name).first?.version, of: name)
-        await mounts.tidyAside()
-        guard isKept else { throw VertexFailure("a step uses the mount there") }
+        try await replicate(offer, mounts)
     }
 
-    /// Fetches a version, and makes a directory of it if that `isWanted` then.
-    private func install(
-        _ spare: Spare, from holder: PeerID, _ mounts: ClusterMounts, isWanted: (MountState) -> Bool
-    ) async throws {
-        let (copies, layer) = (mounts.copies, spare.version.layer)
-        let held = HeldLayers(copies.fetcher.snapshots)
-        defer {
-            held.release()
-            if !mounts.versions.values.contains(layer.id) { copies.layers.discard(layer.id) }
+    /// The bytes by which a directory and its snapshot are expected to grow.
+    private func room(for offer: Offer, _ mounts: ClusterMounts) -> Int64 {
+        2 * max(0, offer.bytes - (mounts.replicas(of: offer.key).compactMap(\.facts.snapshot?.layer.bytes).max() ?? 0))
+    }
+
+    private func replicate(_ offer: Offer, _ mounts: ClusterMounts) async throws {
+        let key = offer.key
+        guard let status = await mounts.peers.find(key, mounts.generation(of: key), at: [offer.holder]).first?.1 else {
+            throw VertexFailure("it cannot reach node \(mounts.dialer.name(of: offer.holder))")
         }
-        let previous = mounts.offers(of: MountPeers.name(of: spare.key)).first?.version.layer.id
-        // Not in the mount's turn: no step waits for a slow fetch.
-        let isVerified = try await copies.bring(
-            layer, from: [holder], after: previous, by: copies.fetcher.forCopies, in: held)
-        guard let (directory, giveBack) = shelf.borrow(spare.key) else { return }
+        guard mounts.adopt(status.generation, of: key).id == status.generation.id,
+            !mounts.status(of: key).vector.covers(status.vector)
+        else { return }
+        let (directory, giveBack) = try await shelf.borrow(key, mounts.dueReset(of: key))
         defer { giveBack() }
-        let mount = mounts.mount(of: directory)
-        try await mount.inTurn {
-            guard isWanted(mount.facts.state) else { return }
-            mount.change { $0.id = spare.id }
-            try await copies.restore(spare.version, into: mount, verifies: !isVerified)
-            KeptDirectory(path: directory.path).noteUse(
-                "cached mount \(spare.id) from node \(mounts.dialer.name(of: holder))",
-                at: UnixTime.now() / 1_000_000_000)
-            mounts.boundDigests(keeping: mount)
-        }
+        var update = MountUpdate(mounts.mount(of: directory, id: offer.id), of: mounts)
+        update.copies.fetcher = mounts.copies.fetcher.forCopies
+        try await update.pull(status.vector, from: offer.holder)
+        KeptDirectory(path: directory.path).noteUse(
+            "cached mount \(offer.id) from node \(mounts.dialer.name(of: offer.holder))",
+            at: UnixTime.now() / 1_000_000_000)
     }
 }

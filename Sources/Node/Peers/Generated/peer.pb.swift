@@ -644,6 +644,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._debuggable = newValue}
   }
 
+  /// Ids of the step's cache mounts that its build resets, because one of its steps with them ignores the cache.
+  package var resetMounts: [String] {
+    get {_storage._resetMounts}
+    set {_uniqueStorage()._resetMounts = newValue}
+  }
+
   /// What later vertices of the segment read and that exists already.
   package var prefetch: [Peerbuild_Peer_V1_Prefetch] {
     get {_storage._prefetch}
@@ -2545,7 +2551,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{2}\u{13}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1d}debuggable\0\u{4}\u{4}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{2}\u{8}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2561,6 +2567,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _hasSession_p: Bool = false
     var _group: String = String()
     var _debuggable: Bool = false
+    var _resetMounts: [String] = []
     var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
     var _movable: Bool = false
     var _shunned: [UInt64] = []
@@ -2592,6 +2599,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _hasSession_p = source._hasSession_p
       _group = source._group
       _debuggable = source._debuggable
+      _resetMounts = source._resetMounts
       _prefetch = source._prefetch
       _movable = source._movable
       _shunned = source._shunned
@@ -2631,6 +2639,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 11: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
         case 12: try { try decoder.decodeSingularStringField(value: &_storage._group) }()
         case 41: try { try decoder.decodeSingularBoolField(value: &_storage._debuggable) }()
+        case 45: try { try decoder.decodeRepeatedStringField(value: &_storage._resetMounts) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
@@ -2690,6 +2699,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._debuggable != false {
         try visitor.visitSingularBoolField(value: _storage._debuggable, fieldNumber: 41)
       }
+      if !_storage._resetMounts.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._resetMounts, fieldNumber: 45)
+      }
       if !_storage._prefetch.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 60)
       }
@@ -2736,6 +2748,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
         if _storage._group != rhs_storage._group {return false}
         if _storage._debuggable != rhs_storage._debuggable {return false}
+        if _storage._resetMounts != rhs_storage._resetMounts {return false}
         if _storage._prefetch != rhs_storage._prefetch {return false}
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}

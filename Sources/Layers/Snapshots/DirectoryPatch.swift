@@ -1,0 +1,142 @@
+internal import CLinux
+internal import Files
+internal import Glibc
+internal import Transfer
+
+/// Changes a directory from one tree to another in place, as a concurrent process would: each file appears whole.
+///
+/// Steps may use the directory meanwhile. A path that one of them has changed since `old` is left alone, and no symbolic
+/// link in the directory is followed.
+struct DirectoryPatch {
+    private let root: FileDescriptor
+    private let old: LayerManifest
+    private let new: LayerManifest
+    /// Files of which only the times, mode or owner change. They keep their inodes, on which steps may hold locks.
+    private var touched: [LayerEntry] = []
+    /// The entries that `apply` moves into the directory, with their parents.
+    private(set) var staged: [LayerEntry] = []
+
+    init(of path: String, from old: LayerManifest, to new: LayerManifest) throws(SnapshotError) {
+        root = try FileDescriptor.directory(path)
+        (self.old, self.new) = (old, new)
+        let linked = Set((old.entries + new.entries).compactMap(\.linkTarget))
+        var changed: Set<[UInt8]> = []
+        for entry in new.entries {
+            let before = old.entry(at: entry.path)
+            guard before != entry else { continue }
+            if case .file = entry.kind, before?.kind == entry.kind, before?.attributes == entry.attributes,
+                !linked.contains(entry.path)
+            {
+                touched.append(entry)
+            } else {
+                changed.insert(entry.path)
+                // All names of a file are replaced together.
+                if let target = entry.linkTarget { changed.insert(target) }
+            }
+        }
+        staged = new.entriesWithParents { changed.contains($0.path) || ($0.linkTarget.map(changed.contains) ?? false) }
+    }
+
+    /// Applies the patch from a directory that has the `staged` entries; returns the digests of the files written.
+    func apply(from staging: String) throws(SnapshotError) -> FileDigests {
+        let removed = old.entries.filter { new.entry(at: $0.path)?.isDirectory != $0.isDirectory }
+        for entry in removed.reversed() {
+            try ignoringConflicts { () throws(SnapshotError) in try remove(entry) }
+        }
+        let source = try FileDescriptor.directory(staging)
+        for entry in staged where !entry.path.isEmpty {
+            try ignoringConflicts { () throws(SnapshotError) in try move(entry, from: source) }
+        }
+        for entry in touched {
+            try ignoringConflicts { () throws(SnapshotError) in
+                guard try isUnchanged(entry.path), let file = try root.regularFile(beneath: entry.path) else { return }
+                try LayerMaterializer.setMetadata(of: entry, on: file, isOurs: false)
+            }
+        }
+        // Last, because the changes above set the times of directories.
+        let parents = removed.compactMap { new.entry(at: LayerEntry.parent(of: $0.path)) }
+        for entry in Set(staged + parents) where entry.isDirectory {
+            try ignoringConflicts { () throws(SnapshotError) in
+                try LayerMaterializer.setMetadata(of: entry, on: root.directory(beneath: entry.path), isOurs: false)
+            }
+        }
+        var digests = FileDigests()
+        for entry in staged + touched {
+            guard case .file(_, let content) = entry.kind, let found = try? status(of: entry.path),
+                Self.matches(found, entry)
+            else { continue }
+            digests[FileDigests.Stamp(found)] = content
+        }
+        return digests
+    }
+
+    private func remove(_ entry: LayerEntry) throws(SnapshotError) {
+        if !entry.isDirectory, try !isUnchanged(entry.path) { return }
+        let (parent, name) = split(entry.path)
+        let directory = try root.directory(beneath: parent)
+        let flags = entry.isDirectory ? AT_REMOVEDIR : 0
+        let code = withCPath(name) { unlinkat(directory.number, $0, flags) == 0 ? 0 : errno }
+        guard code == 0 else { throw .failed("unlinkat", entry.displayPath, code: code) }
+    }
+
+    /// Moves a file, or a new directory with all below it; what has moved with its parent is not found, and skipped.
+    private func move(_ entry: LayerEntry, from source: FileDescriptor) throws(SnapshotError) {
+        let (parent, name) = split(entry.path)
+        let from = try source.directory(beneath: parent)
+        if try status(of: entry.path) != nil {
+            guard !entry.isDirectory, try isUnchanged(entry.path) else { return }
+        }
+        let to = try root.directory(beneath: parent)
+        let code = withCPath(name) { renameat(from.number, $0, to.number, $0) == 0 ? 0 : errno }
+        guard code == 0 else { throw .failed("renameat", entry.displayPath, code: code) }
+    }
+
+    /// Whether what is at a path is still the file of `old`.
+    private func isUnchanged(_ path: [UInt8]) throws(SnapshotError) -> Bool {
+        guard let entry = old.entry(at: path), let found = try status(of: path) else { return false }
+        return Self.matches(found, entry)
+    }
+
+    private static func matches(_ status: stat, _ entry: LayerEntry) -> Bool {
+        if case .file(let size, _) = entry.kind, size != status.st_size { return false }
+        let modified = FileTime(seconds: Int64(status.st_mtim.tv_sec), nanoseconds: UInt32(status.st_mtim.tv_nsec))
+        return entry.isWhiteout || modified == entry.modified
+    }
+
+    /// Nil if the parent of the path exists, and the path does not.
+    private func status(of path: [UInt8]) throws(SnapshotError) -> stat? {
+        let (parent, name) = split(path)
+        let directory = try root.directory(beneath: parent)
+        var found = stat()
+        return withCPath(name) { fstatat(directory.number, $0, &found, AT_SYMLINK_NOFOLLOW) } == 0 ? found : nil
+    }
+
+    private func ignoringConflicts(_ change: () throws(SnapshotError) -> Void) throws(SnapshotError) {
+        do { try change() } catch { guard error.isOfConcurrentChange else { throw error } }
+    }
+}
+
+extension LayerEntry {
+    fileprivate var linkTarget: [UInt8]? {
+        if case .hardlink(let target) = kind { target } else { nil }
+    }
+}
+
+extension SnapshotError {
+    /// Whether a call failed because another process has created, removed or replaced something on its path.
+    var isOfConcurrentChange: Bool {
+        guard case .system(let call, _, let code) = self else { return false }
+        return [ENOENT, ENOTDIR, EISDIR, ELOOP, EEXIST, ENOTEMPTY].contains(code)
+            || (call == "readlinkat" && code == EINVAL)
+    }
+}
+
+extension FileDescriptor {
+    /// Opens a file for reading; nil if it is no regular file, so that a step cannot have the node open a device.
+    func regularFile(beneath path: [UInt8]) throws(SnapshotError) -> FileDescriptor? {
+        let found = try file(beneath: path, linux_o_path)
+        var status = stat()
+        guard fstat(found.number, &status) == 0, status.st_mode & S_IFMT == S_IFREG else { return nil }
+        return try .file(found.procPath, O_RDONLY)
+    }
+}

@@ -1,0 +1,120 @@
+internal import ClusterModel
+internal import OCI
+
+/// The files that a step's command may take as its sources: those that the build added to its base images.
+package struct StepSources: Sendable {
+    /// Files that are compared, from the top layers down; each takes 12 bytes in the index of a mount.
+    static let filesMax = 20_000
+
+    struct File: Sendable {
+        let path: [UInt8]
+        /// The first bytes of the content's digest.
+        let content: UInt32
+        let modified: Int64
+    }
+
+    let command: UInt64
+    /// By the hash of the path in the container.
+    private(set) var files: [UInt64: File] = [:]
+
+    /// Begins the list for a command.
+    package init(command: [String]) { self.command = Self.hash(Array(command.joined(separator: "\0").utf8)) }
+
+    /// Adds the files of a layer at or below `selector`, which the step sees at `destination`.
+    ///
+    /// Both are lists of path components. Add upper layers first: a path that is listed already stays as it is.
+    package mutating func add(_ layer: LayerManifest, selector: [String], at destination: [String]) {
+        let slash = UInt8(ascii: "/")
+        let selected = Array(selector.map { "/" + $0 }.joined().utf8)
+        let target = Array(destination.map { "/" + $0 }.joined().utf8)
+        for entry in layer.entries {
+            guard files.count < Self.filesMax else { return }
+            guard case .file(_, let content) = entry.kind else { continue }
+            let inLayer = [slash] + entry.path
+            guard (inLayer + [slash]).starts(with: selected + [slash]) else { continue }
+            let path = target + inLayer.dropFirst(selected.count)
+            let key = Self.hash(path)
+            guard files[key] == nil else { continue }
+            files[key] = File(
+                path: path, content: content.digest.bytes.prefix(4).reduce(0) { $0 << 8 | UInt32($1) },
+                modified: entry.modified.nanosecondsSince1970)
+        }
+    }
+
+    /// FNV-1a: a collision costs no more than a wrong or missing warning.
+    private static func hash(_ bytes: [UInt8]) -> UInt64 {
+        bytes.reduce(0xcbf2_9ce4_8422_2325) { ($0 ^ UInt64($1)) &* 0x100_0000_01b3 }
+    }
+}
+
+/// The sources with which commands last wrote to a cache mount.
+///
+/// It finds changes that make, ninja and Cargo miss: a source file that is different, but not newer than their output.
+package struct SourceHistory: Sendable {
+    /// Commands that are remembered for a mount; those that ran longest ago are dropped.
+    static let commandsMax = 8
+
+    private struct Run: Sendable {
+        /// Unix nanoseconds; no output of the run is newer.
+        var time: Int64
+        var contents: [UInt64: UInt32] = [:]
+    }
+
+    private var runs: [UInt64: Run] = [:]
+
+    /// A history without runs.
+    package init() {}
+
+    /// The sorted paths of files that differ from the command's last run, and were modified before that ended.
+    package func backdatedChanges(in sources: StepSources) -> [String] {
+        guard let run = runs[sources.command] else { return [] }
+        return sources.files.compactMap { key, file in
+            guard let content = run.contents[key], content != file.content, file.modified <= run.time else {
+                return nil
+            }
+            return String(decoding: file.path, as: UTF8.self)
+        }.sorted()
+    }
+
+    /// Records that a command has written to the mount until `unixNanoseconds`.
+    package mutating func record(_ sources: StepSources, unixNanoseconds: Int64) {
+        runs[sources.command] = Run(time: unixNanoseconds, contents: sources.files.mapValues(\.content))
+        dropOldRuns()
+    }
+
+    /// Takes the later run of each command.
+    package mutating func merge(_ other: SourceHistory) {
+        runs.merge(other.runs) { $0.time >= $1.time ? $0 : $1 }
+        dropOldRuns()
+    }
+
+    private mutating func dropOldRuns() {
+        let newest = runs.sorted { ($0.value.time, $0.key) > ($1.value.time, $1.key) }
+        for (command, _) in newest.dropFirst(Self.commandsMax) { runs[command] = nil }
+    }
+
+    func encode(to writer: inout ByteWriter) {
+        writer.appendVarint(runs.count)
+        for (command, run) in runs.sorted(by: { $0.key < $1.key }) {
+            writer.append(command)
+            writer.append(UInt64(bitPattern: run.time))
+            writer.appendVarint(run.contents.count)
+            for (path, content) in run.contents.sorted(by: { $0.key < $1.key }) {
+                writer.append(path)
+                writer.append(content)
+            }
+        }
+    }
+
+    init(from reader: inout ByteReader) throws(CodecError) {
+        for _ in 0..<(try reader.readVarint("commands", limit: Self.commandsMax)) {
+            let command = try reader.read(UInt64.self)
+            var run = Run(time: Int64(bitPattern: try reader.read(UInt64.self)))
+            for _ in 0..<(try reader.readVarint("source files", limit: StepSources.filesMax)) {
+                let path = try reader.read(UInt64.self)
+                run.contents[path] = try reader.read(UInt32.self)
+            }
+            runs[command] = run
+        }
+    }
+}

@@ -1,0 +1,88 @@
+package import ClusterModel
+
+/// The position of a write in the total order of all writes to one cache mount.
+package struct WriteStamp: Hashable, Comparable, Sendable {
+    /// The stamp of a mount's initial content, which precedes every write.
+    package static let initial = WriteStamp(time: 0, writer: 0)
+
+    /// A hybrid logical clock: Unix milliseconds, raised above the time of every write that the writer had seen.
+    let time: UInt64
+    /// The replica that recorded the write.
+    let writer: UInt64
+
+    package static func < (left: WriteStamp, right: WriteStamp) -> Bool {
+        (left.time, left.writer) < (right.time, right.writer)
+    }
+
+    func encode(to writer: inout ByteWriter) {
+        writer.append(time)
+        writer.append(self.writer)
+    }
+}
+
+extension WriteStamp {
+    init(from reader: inout ByteReader) throws(CodecError) {
+        self.init(time: try reader.read(), writer: try reader.read())
+        // Later stamps are counted on from it.
+        guard time <= UInt64(Int64.max) else { throw .outOfRange(field: "time of a write") }
+    }
+}
+
+/// The writes that a replica of a cache mount contains: for each writer, the time of the last one.
+package struct VersionVector: Hashable, Sendable {
+    /// Writers that are tracked, which bounds a vector to 16 KiB; those that wrote longest ago are dropped.
+    static let writersMax = 1_024
+
+    private var times: [UInt64: UInt64] = [:]
+
+    /// The vector of a replica without writes.
+    package init() {}
+
+    /// Whether the replica has nothing but initial content.
+    package var isEmpty: Bool { times.isEmpty }
+
+    /// The last write of each writer, the newest first.
+    private var stamps: [WriteStamp] { times.map { WriteStamp(time: $1, writer: $0) }.sorted(by: >) }
+
+    /// The time of the newest write; 0 if there is none.
+    package var latest: UInt64 { times.values.max() ?? 0 }
+
+    /// Whether a merge with a replica that has the `other` vector would add nothing.
+    package func covers(_ other: VersionVector) -> Bool { merging(other) == self }
+
+    /// The vector of a replica that contains the writes of both.
+    package func merging(_ other: VersionVector) -> VersionVector {
+        var merged = self
+        merged.times.merge(other.times, uniquingKeysWith: max)
+        if merged.times.count > Self.writersMax {
+            for stamp in merged.stamps.dropFirst(Self.writersMax) { merged.times[stamp.writer] = nil }
+        }
+        return merged
+    }
+
+    /// A stamp for a write at `unixMilliseconds` that follows all writes of this vector, whatever the clocks say.
+    package func nextStamp(writer: UInt64, unixMilliseconds: UInt64) -> WriteStamp {
+        WriteStamp(time: max(unixMilliseconds, latest + 1), writer: writer)
+    }
+
+    mutating func add(_ stamp: WriteStamp) {
+        guard stamp != .initial else { return }
+        var one = VersionVector()
+        one.times[stamp.writer] = stamp.time
+        self = merging(one)
+    }
+
+    /// Appends the vector to a message or an index.
+    package func encode(to writer: inout ByteWriter) {
+        writer.appendVarint(times.count)
+        for stamp in stamps { stamp.encode(to: &writer) }
+    }
+
+    /// Reads what `encode(to:)` wrote.
+    package init(from reader: inout ByteReader) throws(CodecError) {
+        for _ in 0..<(try reader.readVarint("writers", limit: Self.writersMax)) {
+            let stamp = try WriteStamp(from: &reader)
+            times[stamp.writer] = stamp.time
+        }
+    }
+}

@@ -1,0 +1,43 @@
+internal import Foundation
+internal import Testing
+
+/// Cache mounts across builds and restarts of node processes.
+extension EndToEnd {
+    @Suite struct CacheMounts {
+        @Test func `a step sees what a cached stage wrote on a node that has since been killed and restarted`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let (a, b) = (try cluster["a"], try cluster["b"])
+                let context = try workspace.context(
+                    """
+                    FROM base AS restore
+                    RUN --mount=type=cache,target=/c echo package >/c/p; echo >/c/tmp; touch /done
+                    RUN --mount=type=cache,target=/c rm /c/tmp
+                    FROM base AS offline
+                    COPY --from=restore /done /
+                    ARG CODE
+                    RUN --mount=type=cache,target=/c echo $CODE >/c/$CODE; grep . /c/* >/seen
+                    FROM scratch
+                    COPY --from=offline /seen /
+
+                    """)
+                func seen(_ code: String, on node: TestNode, not other: TestNode) async throws -> String {
+                    _ = try await node.command(["uncordon", node.name])
+                    _ = try await node.command(["cordon", other.name])
+                    let out = workspace.path + "/" + code
+                    try await node.mustBuild(context, base: cluster.base, ["--build-arg", "CODE=" + code, "-o", out])
+                    return try workspace.text(of: out + "/seen")
+                }
+                #expect(try await seen("one", on: b, not: a) == "/c/one:one\n/c/p:package\n")
+                try await b.crash()
+                try await b.start()
+                try await b.waitForMember("a", "alive")
+                try await a.waitForMember("b", "alive")
+                #expect(try await seen("two", on: a, not: b) == "/c/one:one\n/c/p:package\n/c/two:two\n")
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+    }
+}
