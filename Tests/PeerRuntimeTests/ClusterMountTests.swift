@@ -178,7 +178,8 @@ struct ClusterMountTests {
                 try await Self.during("echo > second", then: "echo late >> second", at: 1, cluster) {
                     for round in 0..<6 {
                         let script = "cat n; echo \(round + 1) > n; busybox rm -f gone"
-                        #expect(try await Self.run(script, at: round % 2, cluster) == "\(round)\n")
+                        let seen = try await Self.run(script, at: round % 2, cluster)
+                        #expect(seen == "\(round)\n")
                     }
                 }
             }
@@ -267,7 +268,8 @@ struct ClusterMountTests {
             let meeting = [("one", "two"), ("two", "one")].map {
                 "echo > \($0); until [ -e \($1) ]; do sleep 0.02; done"
             }
-            #expect(try await Self.build(meeting, then: "echo * > /out", cluster) == "one two\n")
+            let seen = try await Self.build(meeting, then: "echo * > /out", cluster)
+            #expect(seen == "one two\n")
         }
     }
 

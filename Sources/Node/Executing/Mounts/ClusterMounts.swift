@@ -244,7 +244,9 @@ package final class ClusterMounts: CacheMountKeeper {
     func boundDigests(keeping mount: KeptMount) {
         let mounts = all
         guard mounts.reduce(0, { $0 + $1.facts.digests.count }) > Self.digestsMax else { return }
-        for other in mounts where other !== mount { other.forgetDigests() }
+        for other in mounts where other !== mount || other.facts.digests.count > Self.digestsMax {
+            other.forgetDigests()
+        }
     }
 
     /// Reads a snapshot again, and drops it if it is damaged; the caller has the mount's turn.
