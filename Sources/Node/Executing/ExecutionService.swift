@@ -50,6 +50,7 @@ package struct ExecutionService: Sendable {
             execution.lineage = try PeerMessage.lineage(request.lineage)
             execution.reads = try PeerMessage.lineage(request.reads)
             execution.constraints = try PeerMessage.constraints(request.constraints)
+            execution.resetMounts = Set(request.resetMounts)
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }

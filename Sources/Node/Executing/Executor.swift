@@ -282,6 +282,7 @@ package struct Executor: Sendable {
             progress: observer.progress)
         context.buildID = execution.build
         context.ignoresCache = execution.refreshes
+        context.resetMounts = execution.resetMounts
         context.leaveBehind = execution.leftovers?.taker
         context.diskLimit = await disk?.stepLimit
         let inputs = execution.inputs.map(\.chain)

@@ -46,6 +46,8 @@ struct Dispatcher: Sendable {
         var link: AskerLink?
         var keyInBuild: CacheKey?
         var generation: Int64 = 0
+        /// As in `Execution`.
+        var resetMounts: Set<String> = []
         /// Hears of the step if it runs at this node.
         var copies: HomeCopies?
         /// The times that the home expects; nil for operations that are no steps.
@@ -114,6 +116,7 @@ struct Dispatcher: Sendable {
     ) async -> Outcome {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
         request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
+        request.sharedMounts = work.vertex.operation.sharedCacheMounts
         let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
         var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
         var moves = StepMoves(request, avoiding: avoided)
@@ -123,8 +126,10 @@ struct Dispatcher: Sendable {
             await placed(decision.node)
             report(decision, of: work)
             work.shunned = moves.placed(on: decision.node)
+            if decision.isPinned { work.shunned = nil }
             work.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
+            if !request.sharedMounts.isEmpty { await placer.releaseMounts(of: work.assignment.vertex) }
             await placer.ended(on: decision.node)
             let free: PeerID
             switch attempt {
@@ -228,6 +233,7 @@ struct Dispatcher: Sendable {
         execution.shunned = work.shunned
         execution.constraints = work.constraints
         execution.outlook = work.outlook
+        execution.resetMounts = work.resetMounts
         execution.buildPriority = work.terms.terms.priority
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
         var lost: PeerID?

@@ -20,6 +20,8 @@ package struct PlacementRequest: Hashable, Sendable {
     package var segment: [String]
     /// The build and priority by which nodes may offer it a spare slot.
     package var step: SlotRequest?
+    /// Ids of its `shared` cache mounts (`MountAffinity`).
+    package var sharedMounts: Set<String> = []
 
     package init(
         assignment: Assignment, constraints: PlacementConstraints = PlacementConstraints(), segment: [String]
@@ -38,6 +40,8 @@ package struct PlacementDecision: Hashable, Sendable {
     package var candidates: [RankedCandidate]
     /// The constraints that were enforced (`PlacementConstraints.resolved`); they travel with the vertex.
     package var constraints: PlacementConstraints
+    /// Whether the step shares a cache mount with another step there, and must not move to a free slot elsewhere.
+    package var isPinned = false
 
     package init(
         node: PeerID, candidates: [RankedCandidate] = [], constraints: PlacementConstraints = PlacementConstraints()
@@ -103,6 +107,7 @@ package struct PlacementQueue: Sendable {
     /// Vertices that this home gave to a node and that have not come back.
     private var outstanding: [PeerID: Int] = [:]
     private var receivers = InputReceivers()
+    private var affinity = MountAffinity()
     /// Placements in the order in which they came; the first is being decided.
     private var line: [(id: PlacementID, request: PlacementRequest)] = []
     private var newest = PlacementID(number: 0)
@@ -142,6 +147,9 @@ package struct PlacementQueue: Sendable {
         }
     }
 
+    /// A placed step has come back from its node, and no longer attracts steps that share its cache mounts.
+    package mutating func releaseMounts(of vertex: VertexID) { affinity.remove(vertex) }
+
     /// The seconds of those steps of the graph that this node knows, and the coarse names of the others.
     package func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
         var (seconds, unknown) = ([Digest: Double](), [String]())
@@ -180,7 +188,8 @@ package struct PlacementQueue: Sendable {
     private func begin() -> [Effect] { line.first.map { [Effect(placement: $0.id, order: .survey)] } ?? [] }
 
     private mutating func choose(for id: PlacementID, _ home: KnownNode, _ peers: [KnownNode]) -> [Effect] {
-        let request = turn(of: id)
+        var request = turn(of: id)
+        request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) was told twice which nodes are there")
         let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.coarse($1)) }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
@@ -197,6 +206,8 @@ package struct PlacementQueue: Sendable {
 
     private mutating func settle(_ decision: PlacementDecision?) -> Effect {
         search = nil
+        var decision = decision
+        if let node = decision?.node { decision?.isPinned = affinity.add(line[0].request, on: node) }
         if let decision, !decision.candidates.isEmpty { receivers.note(line[0].request.assignment, at: decision.node) }
         if let decision { outstanding[decision.node, default: 0] += 1 }
         return Effect(placement: line.removeFirst().id, order: .settle(decision))

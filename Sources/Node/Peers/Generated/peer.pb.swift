@@ -777,6 +777,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._refreshes = newValue}
   }
 
+  /// Ids of the step's cache mounts that its build resets, because one of its steps with them ignores the cache.
+  package var resetMounts: [String] {
+    get {_storage._resetMounts}
+    set {_uniqueStorage()._resetMounts = newValue}
+  }
+
   /// What later vertices of the segment read and that exists already.
   package var prefetch: [Peerbuild_Peer_V1_Prefetch] {
     get {_storage._prefetch}
@@ -2933,7 +2939,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{2}\u{10}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2953,6 +2959,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _reads: Data = Data()
     var _generation: Int64 = 0
     var _refreshes: Bool = false
+    var _resetMounts: [String] = []
     var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
     var _movable: Bool = false
     var _shunned: [UInt64] = []
@@ -2989,6 +2996,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _reads = source._reads
       _generation = source._generation
       _refreshes = source._refreshes
+      _resetMounts = source._resetMounts
       _prefetch = source._prefetch
       _movable = source._movable
       _shunned = source._shunned
@@ -3033,6 +3041,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 42: try { try decoder.decodeSingularBytesField(value: &_storage._reads) }()
         case 43: try { try decoder.decodeSingularInt64Field(value: &_storage._generation) }()
         case 44: try { try decoder.decodeSingularBoolField(value: &_storage._refreshes) }()
+        case 45: try { try decoder.decodeRepeatedStringField(value: &_storage._resetMounts) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
@@ -3105,6 +3114,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._refreshes != false {
         try visitor.visitSingularBoolField(value: _storage._refreshes, fieldNumber: 44)
       }
+      if !_storage._resetMounts.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._resetMounts, fieldNumber: 45)
+      }
       if !_storage._prefetch.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 60)
       }
@@ -3158,6 +3170,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._reads != rhs_storage._reads {return false}
         if _storage._generation != rhs_storage._generation {return false}
         if _storage._refreshes != rhs_storage._refreshes {return false}
+        if _storage._resetMounts != rhs_storage._resetMounts {return false}
         if _storage._prefetch != rhs_storage._prefetch {return false}
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}
