@@ -21,14 +21,14 @@ import Worker
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ClusterMountTests {
     /// Text that a step shows.
-    private final class Output: Sendable {
+    final class Output: Sendable {
         private let kept = Mutex("")
         var text: String { kept.withLock { $0 } }
         func add(_ more: String) { kept.withLock { $0 += more } }
     }
 
     /// A cluster whose nodes take no spares unless `change` says so.
-    private static func with(
+    static func with(
         _ count: Int, change: (inout NodeParameters) -> Void = { _ in },
         _ body: @Sendable (TestCluster) async throws -> Void
     ) async throws {
@@ -41,7 +41,7 @@ struct ClusterMountTests {
     }
 
     /// A step with the mount at `/c`.
-    private static func step(
+    static func step(
         _ script: String, id: String = "/c", sharing: Pb_CacheSharingOpt = .shared
     ) -> Pb_ExecOp {
         var op = Pb_ExecOp()
@@ -56,7 +56,7 @@ struct ClusterMountTests {
 
     /// Runs a step at a node; returns its output, and adds its progress to `shown`.
     @discardableResult
-    private static func run(
+    static func run(
         _ script: String, at number: Int, _ cluster: TestCluster, id: String = "/c",
         sharing: Pb_CacheSharingOpt = .shared, withoutCache build: String? = nil, from: String? = nil,
         shown: Output = Output()
@@ -77,7 +77,7 @@ struct ClusterMountTests {
 
     /// Runs `body` while a step waits between two scripts; returns what the second script prints.
     @discardableResult
-    private static func during(
+    static func during(
         _ before: String, then after: String = "true", at number: Int, _ cluster: TestCluster,
         sharing: Pb_CacheSharingOpt = .shared, _ body: () async throws -> Void
     ) async throws -> String {
@@ -92,11 +92,11 @@ struct ClusterMountTests {
         return try await output.replacing("begun\n", with: "")
     }
 
-    private static func mounts(of node: Node) async throws -> [CacheUsage] {
+    static func mounts(of node: Node) async throws -> [CacheUsage] {
         try await node.diskUsage().records.filter { $0.kind == "exec.cachemount" }
     }
 
-    private static func version(at node: Node) async throws -> Digest {
+    static func version(at node: Node) async throws -> Digest {
         let mounts = node.executing.mounts
         try await TestCluster.wait("a snapshot is made") { !mounts.all.contains { $0.facts.hasUnsavedWrites } }
         return try #require(mounts.versions.values.first)
@@ -245,7 +245,7 @@ struct ClusterMountTests {
     /// Builds steps with the mount at the first node, and returns `/out` of the last one.
     ///
     /// The `parallel` steps come first; `filtered` has the last step ignore the cache.
-    private static func build(
+    static func build(
         _ parallel: [String], then last: String, filtered: Bool = false, _ cluster: TestCluster
     ) async throws -> String {
         var graph = TestGraph()
@@ -387,39 +387,6 @@ struct ClusterMountTests {
             _ = try? await Self.run("echo > b; exit 1", at: 0, cluster)
             #expect(try await Self.run("echo *", at: 0, cluster) == "a b\n")
             #expect(cluster.nodes[0].stores.snapshots.totals.layers == 1)
-        }
-    }
-
-    @Test func `an idle node takes spares that outlive their holder`() async throws {
-        try await Self.with(2, change: { $0.mounts.spareDelay = .zero }) { cluster in
-            for script in ["busybox head -c 9999 /dev/urandom > a", "echo > b"] {
-                try await Self.run(script, at: 0, cluster)
-                let layer = try await Self.version(at: cluster.nodes[0])
-                try await TestCluster.wait("the spare is there") {
-                    cluster.nodes[1].executing.mounts.versions.values.contains(layer)
-                }
-            }
-            try await cluster.nodes[0].removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
-            let shown = Output()
-            try await Self.run("echo *", at: 1, cluster, shown: shown)
-            #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("merging"))
-        }
-    }
-
-    @Test func `messages come back whole, and cut ones are refused`() throws {
-        var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
-        status.failure = .init(reason: "too large", isPermanent: true)
-        let snapshot = KeptMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)
-        for message: MountMessage in [
-            .find(status.generation), .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
-            .snapshot(snapshot), .verify(.of([6])), .replicate(id: "/c", bytes: 9, isUrgent: true),
-            .done(refusal: "no"), .working,
-        ] {
-            let bytes = message.encoded(about: Digest.of([1]).hex)
-            let matches = (0...bytes.count).filter {
-                (try? MountMessage.decode(Array(bytes[..<$0])))?.message == message
-            }
-            #expect(matches == [bytes.count])
         }
     }
 }

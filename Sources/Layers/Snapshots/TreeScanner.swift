@@ -37,7 +37,9 @@ struct TreeScanner {
     /// Receives the checksums of the chunks that are hashed.
     var checksums: ChecksumCache?
     /// For a tree that is being written to: a directory to create, into which unknown files are copied before they are
-    /// read. Paths that vanish during the scan are then left out.
+    /// read.
+    ///
+    /// Paths that vanish during the scan are then left out.
     var spool: String?
     /// The copies in the `spool`.
     private(set) var spooled = FileLocations()

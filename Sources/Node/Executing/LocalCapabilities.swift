@@ -51,7 +51,9 @@ package final class LocalCapabilities: Sendable {
         if isForeign || !constraints.devices.isEmpty { detected.withLock { $0 = nil } }
     }
 
-    /// Whether this node may run the vertex. Gossip can be out of date, and only this node's policy grants entitlements.
+    /// Whether this node may run the vertex.
+    ///
+    /// Gossip can be out of date, and only this node's policy grants entitlements.
     ///
     /// `awaitsProbe` waits for the first probe of the step network, which is pointless without another node to go to.
     func admits(_ execution: Execution, awaitsProbe: Bool) async -> Bool {

@@ -23,8 +23,14 @@ extension SolverShell {
 
     /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
     private func filter(for id: VertexID) -> RecordIndex.Filter {
-        { [self] record in records.isValid(record) ? await solver.admits(record, for: id) : false }
+        { await self.admits($0, for: id) }
     }
+
+    private func admits(_ record: FoundRecord, for id: VertexID) -> Bool {
+        records.isValid(record) && AssumedRuns(of: record, for: id, in: solver) != nil
+    }
+
+    private func admits(_ runs: Lineage, for id: VertexID) -> Bool { AssumedRuns(of: runs, for: id, in: solver) != nil }
 
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         let span = beginSpan("cache request: ", of: id)
@@ -37,16 +43,20 @@ extension SolverShell {
         let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }
         let readable = owners.flatMap { build, client in client.imports.map { (build, $0) } }
             .filter { mayWait || $0.1.isRead }
+        var isSpeculative = false
         for (_, imports) in readable {
             let lineage = Solver.View.lineage(of: id, in: solver, beyond: imports.matchedVertices)
-            let offer = await imports.offer(lineage, key: key) { await self.solver.admits($0, for: id) }
+            isSpeculative = lineage.last?.isSpeculative == true
+            let offer = await imports.offer(lineage, key: key) {
+                await self.admits($0, for: id)
+            }
             guard let offer else { continue }
             let priced = await dispatcher.placer.priced(offer, step: solver.vertex(id)?.name ?? "")
             return handle(.offered(id, key: key, priced))
         }
         // Only what nobody has can be spared: an offer is still there when somebody wants it later.
         for (build, imports) in readable {
-            if solver.isSpeculative(id), let reads = await imports.reads(ofKnown: id) {
+            if isSpeculative, let reads = await imports.reads(ofKnown: id) {
                 return handle(.spared(id, key: key, reads: reads))
             }
             let reads = await imports.spares(id, for: build, after: solver.requestsSeen) {

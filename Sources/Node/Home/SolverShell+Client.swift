@@ -30,6 +30,8 @@ extension SolverShell {
         var copies: HomeCopies?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
         var generation: Int64 = 0
+        /// Whether it has steps that ignore the cache.
+        var refreshes = false
         /// The nodes that crashed while they ran its steps.
         var crashes = StepCrashes()
         /// The nodes on which its steps were placed.

@@ -22,7 +22,7 @@ package actor SolverShell {
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
 
     let records: RecordIndex
-    private let sources: SourceIdentification
+    let sources: SourceIdentification
     private let contents: ContentDigests
     let dispatcher: Dispatcher
     let jobs: Jobs
@@ -86,7 +86,7 @@ package actor SolverShell {
     ///
     /// If it has refreshed results, all live nodes know that when this returns.
     func end(_ build: BuildID) async {
-        let hasRefreshed = solver.ignoresCache(build)
+        let hasRefreshed = clients[build]?.refreshes == true
         let holders = leaseHolders(of: build)
         clients[build]?.crashes.close()
         apply(solver.handle(.released(build: build)))
@@ -106,8 +106,9 @@ package actor SolverShell {
     /// The tree of an edge, once it exists somewhere.
     func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
         guard let client = clients[build] else { throw CancellationError() }
-        clients[build]?.resetMounts.formUnion(
-            graph.vertices.filter(\.metadata.ignoreCache).flatMap(\.operation.cacheMounts).map(\.id))
+        let uncached = graph.vertices.filter(\.metadata.ignoreCache)
+        clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
+        if !uncached.isEmpty { clients[build]?.refreshes = true }
         client.progress.announce(graph)
         try await sources.admit(graph, session: client.session, progress: client.progress)
         let (seconds, unknown) = await dispatcher.placer.expected(of: graph)
@@ -159,7 +160,7 @@ package actor SolverShell {
     }
 
     /// The clients that wait for a vertex, as one; nil when there is none.
-    private func session(of id: VertexID) -> SharedSession? {
+    func session(of id: VertexID) -> SharedSession? {
         guard !sessions(of: id).isEmpty else { return nil }
         return SharedSession { [weak self] in await self?.sessions(of: id) ?? [] }
     }
@@ -242,7 +243,7 @@ package actor SolverShell {
         }
     }
 
-    private static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
+    static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
 
     private static func vertex(named name: String) -> VertexID? {
         guard let end = name.firstIndex(of: "/"), let digest = Digest(String(name[..<end])) else { return nil }
@@ -279,7 +280,7 @@ package actor SolverShell {
 
     // MARK: What may come early
 
-    private func sideReadings(of rest: ArraySlice<VertexID>) -> [TreeReading] {
+    func sideReadings(of rest: ArraySlice<VertexID>) -> [TreeReading] {
         rest.flatMap { solver.sideReadings(of: $0) }.map { TreeReading(tree: $0.input, selections: $0.selections) }
     }
 
@@ -350,68 +351,8 @@ package actor SolverShell {
         }
     }
 
-    private func placed(_ id: VertexID, on node: PeerID) {
+    func placed(_ id: VertexID, on node: PeerID) {
         for build in solver.builds(of: id) { clients[build]?.executors.insert(node) }
         handle(.placed(id, on: node))
-    }
-
-    private func run(_ assignment: Assignment) async {
-        let id = assignment.vertex
-        guard let vertex = solver.vertex(id), let (build, client) = owners(of: id).first else { return }
-        var work = Dispatcher.Work(
-            assignment: assignment, vertex: await sources.pinned(vertex, key: assignment.key, session: client.session),
-            asker: Self.name(of: id), build: build,
-            session: session(of: id), entitlements: client.entitlements, feed: feed(of: id),
-            segment: assignment.rest.compactMap { solver.vertex($0)?.name },
-            prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
-        work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
-        work.buildLabels = owners(of: id).map(\.1.terms.labels)
-        work.crashes = owners(of: id).map(\.1.crashes)
-        if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
-            guard !Task.isCancelled else { return }
-            return handle(.failed(id, failure))
-        }
-        work.outlook = solver.outlook(of: id)
-        work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
-        work.timed = { await self.handle(.timed(id, seconds: $0)) }
-        work.alternatives = offers[id]?.candidates ?? []
-        work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
-        if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }
-        let refreshes = vertex.metadata.ignoreCache
-        let known = records.invalidations.table[assignment.key]
-        // Only a revocation can be newer than the build and still apply to its own results.
-        let floor = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
-        work.generation = max(floor, refreshes ? client.generation : 0)
-        let outcome: Dispatcher.Outcome =
-            if let record = await prepareForMoves(&work, client) {
-                .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
-            } else {
-                await dispatcher.run(work) { node in await self.placed(id, on: node) }
-            }
-        if refreshes, case .finished(let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
-            await records.invalidations.publish([refresh])
-        }
-        guard !Task.isCancelled else { return }
-        switch outcome {
-        case .finished(let result, let outcome):
-            handle(.finished(id, result, outcome))
-            // A revocation may have overtaken the result on its way here.
-            if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
-        case .failed(var failure):
-            failure.inputs = assignment.inputs
-            handle(.failed(id, failure))
-        case .lost(let node):
-            logger.warning(
-                "a step lost its node and moves to another",
-                metadata: ["step": "\(vertex.name)", "node": "\(dialer.name(of: node))"])
-            handle(.lost(id, on: node))
-        case .refused(let refusal):
-            logger.warning(
-                "a node could not run a step; another one is tried",
-                metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
-            handle(.refused(id, refusal))
-        case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))
-        case .inputLost(let index): handle(.inputLost(id, input: index))
-        }
     }
 }

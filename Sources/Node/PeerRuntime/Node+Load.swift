@@ -10,7 +10,6 @@ internal import Worker
 /// What a node says of its load and of what it holds.
 extension Node {
     private static let loadPeriod = Duration.seconds(1)
-    private static let networkRetryPeriod = Duration.seconds(10)
 
     /// Reports the load again and again until the task is cancelled.
     func watchLoad() async {
@@ -23,13 +22,6 @@ extension Node {
             } catch {
                 return
             }
-        }
-    }
-
-    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
-    static func watchStepNetwork(_ steps: StepExecutor) async {
-        while (try? await Task.sleep(for: networkRetryPeriod)) != nil {
-            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: networkRetryPeriod / 2) }
         }
     }
 
@@ -58,5 +50,16 @@ extension Node {
         holdings.mapEpoch = position.epoch
         holdings.mapSequence = position.sequence
         await peers.cluster.setHoldings(holdings)
+    }
+}
+
+extension StepExecutor {
+    private static let networkRetryPeriod = Duration.seconds(10)
+
+    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
+    func watchNetwork() async {
+        while (try? await Task.sleep(for: Self.networkRetryPeriod)) != nil {
+            if networkProblem != nil { await probeNetwork(maxAge: Self.networkRetryPeriod / 2) }
+        }
     }
 }

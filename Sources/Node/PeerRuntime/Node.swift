@@ -177,7 +177,7 @@ package final class Node: Sendable {
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
         jobs.start { [weak self] in await self?.keepCopies() }
-        jobs.start { [steps] in await Self.watchStepNetwork(steps) }
+        jobs.start { [steps] in await steps.watchNetwork() }
         jobs.start { [live] in await live.run() }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)

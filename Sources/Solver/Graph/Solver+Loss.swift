@@ -106,6 +106,31 @@ extension Solver {
         }
     }
 
+    /// Applies invalidations to the live graph.
+    ///
+    /// After a refresh, running builds keep the results that they have, and later builds do not share their vertices. After
+    /// a revocation, running builds make the results again.
+    mutating func invalidated(_ invalidations: [Invalidation]) {
+        let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
+        guard live.values.contains(where: { $0.key.flatMap { byKey[$0] } != nil }) else { return }
+        var isStale = false
+        for id in order {
+            guard let vertex = live[id], let key = vertex.key, let invalidation = byKey[key] else { continue }
+            if let run = vertex.result?.lineage[key], run.generation >= invalidation.generation { continue }
+            guard invalidation.holder == nil else {
+                isStale = isStale || !vertex.ignoresCache || vertex.result != nil
+                continue
+            }
+            forgetResult(of: id)
+            live[id]?.traced = nil
+            live[id]?.assumedRun = nil
+            // A step that ignores the cache must not find its run again under the key of its build.
+            live[id]?.resultsLost = max(1, vertex.resultsLost)
+            forgetDescendants(of: id)
+        }
+        if isStale { epoch += 1 }
+    }
+
     mutating func restart(_ id: VertexID) {
         guard let vertex = live[id] else { return }
         let isOver = if case .failed = vertex.state { true } else { vertex.state == .done }

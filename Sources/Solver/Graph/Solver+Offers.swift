@@ -37,12 +37,9 @@ extension Solver {
         live[id]?.state = .keyed
         guard vertex.key == nil else { return }
         live[id]?.key = key
-        assume(reads, above: id)
+        AssumedRuns(of: reads, for: id, in: self)?.note(in: &live)
         wakeConsumers(of: id)
     }
-
-    /// Whether a vertex's result is wanted only to start its branch early.
-    package func isSpeculative(_ id: VertexID) -> Bool { live[id]?.isSpeculative == true }
 
     /// Loads the result of a cache that a run was preferred to: the run has failed, and may have been the worse choice.
     ///
@@ -103,6 +100,8 @@ extension Solver {
         package var wantedOutputs: Set<Int>
         /// Whether a build waits for it.
         package let isTarget: Bool
+        /// Whether its result is wanted only to start its branch early.
+        package let isSpeculative: Bool
         /// Builds that have it in their graphs.
         package let builds: [BuildID]
 
@@ -188,7 +187,8 @@ extension Solver.View {
         }
         self.init(
             id: vertex.id, vertex: vertex.vertex, inputs: vertex.inputs, key: vertex.key, result: vertex.result,
-            wantedOutputs: wanted, isTarget: !targets.isEmpty, builds: vertex.builds)
+            wantedOutputs: wanted, isTarget: !targets.isEmpty, isSpeculative: vertex.isSpeculative,
+            builds: vertex.builds)
     }
 }
 

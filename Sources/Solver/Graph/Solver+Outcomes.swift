@@ -21,7 +21,8 @@ extension Solver {
 
     mutating func lookedUp(_ id: VertexID, _ key: CacheKey, _ record: FoundRecord?) {
         guard let vertex = live[id], vertex.state == .lookingUp(key) else { return }
-        if var record = record?.without(vertex.distrusted), assume(record, for: id) {
+        if var record = record?.without(vertex.distrusted), let runs = AssumedRuns(of: record, for: id, in: self) {
+            runs.note(in: &live)
             live[id]?.key = record.canonicalKey
             if let definitionKey = vertex.definitionKey, definitionKey != key {
                 record.reads = vertex.reads

@@ -123,7 +123,7 @@ extension Solver {
         guard found.count == wanted else { return }
         live[vertex.id]?.state = .digesting
         noteInputs(of: vertex)
-        let reads = inputLineages(of: vertex).reads
+        let reads = vertex.inputLineages(in: live).reads
         live[vertex.id]?.reads = reads
         live[vertex.id]?.contentDigests = [:]
         effects += found.map { .digestContent(vertex.id, input: $0.0, $0.1, $0.2) }
@@ -194,7 +194,7 @@ extension Solver {
         noteInputs(of: vertex)
         let rest = restOfSegment(from: vertex.id)
         let aliases = vertex.definitionKey.map { $0 == key ? [] : [$0] } ?? []
-        let (lineage, reads) = inputLineages(of: vertex)
+        let (lineage, reads) = vertex.inputLineages(in: live)
         effects.append(
             .run(
                 Assignment(

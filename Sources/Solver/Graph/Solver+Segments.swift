@@ -32,9 +32,7 @@ extension Solver {
     package typealias Reading = (input: Assignment.Input, selections: [ContentSelection]?)
 
     /// The results that a vertex reads beside its primary input and that exist.
-    package func sideReadings(of id: VertexID) -> [Reading] { sideReadings(of: id) { _ in true } }
-
-    private func sideReadings(of id: VertexID, _ isMeant: (LiveEdge) -> Bool) -> [Reading] {
+    package func sideReadings(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [Reading] {
         guard let vertex = live[id] else { return [] }
         let reads = InputDependency.reads(of: vertex.vertex.operation, inputs: vertex.inputs.count)
         let primary = vertex.primaryInput

@@ -12,7 +12,7 @@ extension Solver {
         guard vertex.ignoresCache else { return false }
         if let id = uncachedRuns[key] { precondition(live[id] != nil, "\(id.digest) is gone and stands for \(key)") }
         guard let id = uncachedRuns[key], id != vertex.id, let twin = live[id],
-            inputLineages(of: twin).inherited.agrees(with: inputLineages(of: vertex).inherited)
+            twin.inputLineages(in: live).inherited.agrees(with: vertex.inputLineages(in: live).inherited)
         else {
             uncachedRuns[key] = vertex.id
             return false

@@ -17,7 +17,8 @@ struct MountAffinity: Sendable {
                 && !$0.request.sharedMounts.isDisjoint(with: request.sharedMounts)
                 && !request.constraints.excludedNodes.contains($0.node)
         }
-        return (siblings.last { $0.request.constraints.platform == request.constraints.platform } ?? siblings.last)?.node
+        return (siblings.last { $0.request.constraints.platform == request.constraints.platform } ?? siblings.last)?
+            .node
     }
 
     /// Notes a placement; returns whether the step has joined another one, and must stay in that node's queue.

@@ -1,0 +1,88 @@
+package import CacheMap
+package import LLB
+
+/// The runs that a cache hit derives from, for those steps above it that have no result in the live graph.
+///
+/// They keep each build on one run of every step (docs/decisions/001-cache-invalidation.md). A hit spares the steps above
+/// it, so the solver notes which of their runs it relies on. A later hit that derives from other runs is a miss. If such a
+/// step is needed after all and gives another run, its dependents start over.
+package struct AssumedRuns {
+    private var runs: [(vertex: VertexID, id: Int64)] = []
+
+    /// Nil if the vertex cannot take the record, because its builds rely on other runs.
+    package init?(of record: FoundRecord, for id: VertexID, in solver: Solver) {
+        guard let vertex = solver.live[id] else { return nil }
+        let descent = Descent(of: vertex, with: record.result, in: solver.live)
+        let replaced = Set(descent.contradicts ? [] : descent.ancestors.map(\.id))
+        self.init(of: record.lineage, for: id, in: solver, replacing: replaced)
+    }
+
+    /// Nil if the vertex cannot take a result of that lineage, because its builds rely on other runs.
+    ///
+    /// The results of the `replaced` ancestors are about to be replaced by those of the lineage (`Descent`).
+    package init?(of lineage: Lineage, for id: VertexID, in solver: Solver, replacing replaced: Set<VertexID> = []) {
+        guard let vertex = solver.live[id] else { return nil }
+        guard lineage.runs.contains(where: { $0.id != Lineage.Run.deterministic }) else { return }
+        var (stack, seen) = (vertex.inputs.map(\.vertex), Set<VertexID>())
+        while let next = stack.popLast() {
+            guard seen.insert(next).inserted, let ancestor = solver.live[next], let key = ancestor.key else { continue }
+            let run = lineage[key]
+            // A step that the lineage does not name counts by content: its runs do not matter.
+            guard run != nil || ancestor.vertex.run(of: key, endedAt: 0) == nil else { continue }
+            if let run, let assumed = ancestor.assumedRun {
+                guard run.id == assumed else { return nil }
+                continue
+            }
+            if let known = ancestor.result ?? ancestor.traced, !replaced.contains(next) {
+                guard known.lineage.agrees(with: lineage) else { return nil }
+                if ancestor.result != nil { continue }
+            }
+            if let run, run.id != Lineage.Run.deterministic, ancestor.result == nil { runs.append((next, run.id)) }
+            stack += ancestor.inputs.map(\.vertex)
+        }
+    }
+
+    /// Notes the runs in the live graph.
+    func note(in live: inout [VertexID: LiveVertex]) {
+        for run in runs { live[run.vertex]?.assumedRun = run.id }
+    }
+}
+
+extension LiveVertex {
+    /// The lineages of its inputs: of those that its canonical key names by key, and of those that it names by
+    /// content.
+    ///
+    /// Only its alias, the definition key, depends on the runs of the latter.
+    func inputLineages(in live: [VertexID: LiveVertex]) -> (inherited: Lineage, reads: Lineage) {
+        var (inherited, reads) = ([Lineage](), [Lineage]())
+        for (edge, dependency) in zip(inputs, dependencies) {
+            guard let lineage = live[edge.vertex]?.result?.lineage else { continue }
+            if dependency == .definition || key == definitionKey {
+                inherited.append(lineage)
+            } else {
+                reads.append(lineage)
+            }
+        }
+        return (Lineage(merging: inherited), Lineage(merging: reads))
+    }
+}
+
+extension Vertex {
+    /// What this operation adds to the lineage of its inputs; nil for sources, and for operations that only stack layers.
+    ///
+    /// `time` is in Unix nanoseconds.
+    package func run(of key: CacheKey, generation: Int64 = 0, endedAt time: Int64) -> Lineage.Run? {
+        operation.run(of: key, generation: generation, endedAt: time)
+    }
+}
+
+extension Pb_Op {
+    /// See `Vertex.run(of:generation:endedAt:)`.
+    package func run(of key: CacheKey, generation: Int64 = 0, endedAt time: Int64) -> Lineage.Run? {
+        switch op {
+        case .exec: Lineage.Run(key: key, generation: generation, id: time)
+        case .file: Lineage.Run(key: key, generation: generation, id: Lineage.Run.deterministic)
+        default: nil
+        }
+    }
+}
