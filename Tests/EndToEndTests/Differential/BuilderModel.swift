@@ -105,14 +105,23 @@ struct BuilderModel {
                 "no choice of one result per step gives the output of build \(build.id)")
         }
         let stale = evaluation.choices.values.filter { !allowed.contains($0) }.sorted { $0.id < $1.id }
+        func isFullyUncached(_ build: History.Build) -> Bool {
+            history.stages(neededBy: build.target).allSatisfy { build.uncached.contains($0.id) }
+        }
         // Otherwise the old result can have come from a cached step after it, from an import, or from a prune that
         // removed only the new result.
-        let isFullyUncached = history.stages(neededBy: build.target).allSatisfy { build.uncached.contains($0.id) }
+        let past = history.rounds[..<round]
+        let lastRefresh = past.lastIndex { earlier in
+            earlier.builds.count == 1
+                && earlier.builds.allSatisfy {
+                    isFullyUncached($0) && trace.hasSucceeded($0) && target(of: $0) == target(of: build)
+                }
+        }
         let isDirect =
-            stale.contains { $0.action.instruction == target(of: build).instruction }
+            stale.contains { $0.round < (lastRefresh ?? 0) }
             && history.rounds[...round].allSatisfy { $0.prune == nil && $0.builds.allSatisfy { $0.cacheFrom == nil } }
         return violation(
-            isFullyUncached || isDirect ? .refresh : .invalidation,
+            isFullyUncached(build) || isDirect ? .refresh : .invalidation,
             "build \(build.id) uses \(stale.map { "e\($0.id)" }.joined(separator: ", ")), which --no-cache replaces")
     }
 
