@@ -25,7 +25,14 @@ extension EndToEnd {
             [0x7F, 0x45, 0x4C, 0x46, 2, 2, 1] + [UInt8](repeating: 0, count: 9) + [0, 2, 0, 22]
 
         /// Starts a node with a binfmt_misc table of its own (Linux 6.7), in which `echo` is the interpreter for s390x.
-        private static func emulatorLauncher(_ workspace: Workspace) throws -> [String] {
+        private static func emulatorLauncher(_ workspace: Workspace) async throws -> [String] {
+            let holder = try workspace.start(["unshare", "--user", "--mount", "sleep", "600"])
+            try await eventually("the user namespace exists") {
+                try await workspace.check(["cat", "/proc/\(holder.pid)/uid_map"]).isEmpty
+            }
+            for map in ["uid_map", "gid_map"] {
+                try await workspace.check(["sh", "-c", "echo 0 0 65536 >/proc/\(holder.pid)/\(map)"])
+            }
             try FileManager.default.copyItem(atPath: "/bin/busybox", toPath: workspace.path + "/echo")
             let magic = foreignHeader.map { String(format: "\\x%02x", $0) }.joined()
             let script = """
@@ -33,7 +40,7 @@ extension EndToEnd {
                 printf %s ':any-name:M::\(magic)::\(workspace.path)/echo:F' >/proc/sys/fs/binfmt_misc/register &&
                 exec "$@"
                 """
-            return ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, "sh"]
+            return ["nsenter", "--target", "\(holder.pid)", "--user", "--mount", "sh", "-c", script, "sh"]
         }
 
         private static var canEmulate: Bool {
@@ -56,7 +63,7 @@ extension EndToEnd {
 
                 let emulating = try TestNode(
                     "b", in: workspace, join: [try await plain.peerAddress()], keyFile: workspace.path + "/key",
-                    launcher: try Self.emulatorLauncher(workspace), more: ["--network-mode", "host"])
+                    launcher: try await Self.emulatorLauncher(workspace), more: ["--network-mode", "host"])
                 try await emulating.start()
                 try await plain.waitForMember("b", "alive")
                 let members = try await plain.status().members

@@ -34,7 +34,8 @@ package actor StallMonitor {
     private let jobs: Jobs
     private let logger: Logger
     private var diagnosed: Set<PeerID> = []
-    private var isEchoing = false
+    private var isCheckingOwnSide = false
+    private var isRechecking = false
     private var nextRecheck = ContinuousClock.now
 
     package init(cluster: ClusterShell, links: PeerLinks, jobs: Jobs, logger: Logger) {
@@ -106,7 +107,9 @@ package actor StallMonitor {
 
     /// Blames this node if transfers stall with other peers too; gossip then tells all nodes to avoid it.
     private func checkOwnSide(after peer: PeerID) async {
-        guard !cluster.stalls.isLocal else { return }
+        guard !cluster.stalls.isLocal, !isCheckingOwnSide else { return }
+        isCheckingOwnSide = true
+        defer { isCheckingOwnSide = false }
         let others = cluster.livePeers.filter { $0.id != peer && $0.state == .alive }.shuffled().prefix(Self.echoesMax)
         guard !others.isEmpty || cluster.stalls.peers.union([peer]).count > 1 else { return }
         for other in others {
@@ -116,7 +119,7 @@ package actor StallMonitor {
             let evidence = await links.connectEvidence(at: other.address, within: Self.connectTimeout)
             guard evidence == .silent || evidence == .unreachable else { return }
         }
-        guard !Task.isCancelled, !cluster.stalls.isLocal else { return }
+        guard !Task.isCancelled else { return }
         await cluster.changeStalls { $0.isLocal = true }
         logger.warning("transfers of this node stall, and it works alone; \(Self.remedy)")
     }
@@ -124,9 +127,9 @@ package actor StallMonitor {
     // MARK: Recovery
 
     private func recheck() async {
-        guard !isEchoing else { return }
-        isEchoing = true
-        defer { isEchoing = false }
+        guard !isRechecking else { return }
+        isRechecking = true
+        defer { isRechecking = false }
         let stalls = cluster.stalls
         let peers = cluster.upPeers.map(\.id).filter { stalls.isLocal || stalls.peers.contains($0) }
         if peers.isEmpty { await cluster.changeStalls { $0.isLocal = false } }
@@ -163,9 +166,7 @@ package actor StallMonitor {
         let passed = try? await withTimeLimit(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
         guard passed != true else { return await stream.finish() }
         stream.reset()
-        guard cluster.isLive(peer), diagnosed.insert(peer).inserted else { return }
-        await checkOwnSide(after: peer)
-        diagnosed.remove(peer)
+        if cluster.isLive(peer) { await checkOwnSide(after: peer) }
     }
 
     /// Sends the payload and receives `messages` times; returns whether the peer's payload came.
