@@ -132,15 +132,21 @@ extension EndToEnd {
             }
             let setup = """
                 nft 'add table inet firewalld; delete table inet firewalld; table inet firewalld {
+                    chain filter_FORWARD_ZONES { reject with icmpx admin-prohibited; }
                     chain filter_FORWARD {
                         type filter hook forward priority filter + 10; ct state established,related accept;
-                        tcp dport 81 reject; reject with icmpx admin-prohibited;
+                        tcp dport 81 reject; jump filter_FORWARD_ZONES; reject with icmpx admin-prohibited;
                     }; }'
                 """
             return (setup, "nft list table inet firewalld")
         }
 
-        @Test(arguments: ["iptables-nft", "iptables-legacy", "firewalld"])
+        /// With firewall-cmd installed, the node would talk to the machine's own firewalld.
+        static let firewalls =
+            ["iptables-nft", "iptables-legacy"]
+            + (FileManager.default.fileExists(atPath: "/usr/bin/firewall-cmd") ? [] : ["firewalld"])
+
+        @Test(arguments: firewalls)
         func `steps have a network and stay isolated behind a firewall that forwards nothing`(kind: String) async throws
         {
             try await withWorkspace { workspace in
@@ -157,14 +163,16 @@ extension EndToEnd {
                 #expect(Self.open(first) == ["\(web):80"], "\(first.errors)")
 
                 // A machine that routes the steps' addresses to the node still cannot connect to a step.
-                let script = "ip -o -4 addr show eth0 | sed 's/.*inet /address=/'; sleep 600"
+                let script = "ip -o -4 addr show eth0 | sed 's/.*inet /address=/'; httpd -f -p 80 -h /etc"
                 let build = try node.startBuild(workspace.context("FROM base\nRUN \(script)\n"), base: cluster.base)
                 let step: String = try await eventually("the step's address", state: { build.errors }) {
                     build.errors.firstMatch(of: /address=([0-9.]+)\//).map { String($0.1) }
                 }
                 try await workspace.check(network.command(on: "web", ["ip", "route", "add", step, "via", own]))
-                let ping = try await workspace.run(network.command(on: "web", ["busybox", "ping", "-c1", "-W1", step]))
-                #expect(ping.status == 1, "\(ping.output) \(ping.errors)")
+                let request = ["curl", "--noproxy", "*", "--max-time", "2", "http://\(step)/"]
+                let answer = try await workspace.run(network.command(on: "web", request))
+                // curl's code for a timeout.
+                #expect(answer.status == 28, "\(answer.errors)")
                 build.send(SIGINT)
                 _ = try await build.end()
 

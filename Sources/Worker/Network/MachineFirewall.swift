@@ -3,7 +3,7 @@ internal import Glibc
 /// Lets the packets of steps through the forwarding policy of Docker, ufw and firewalld.
 ///
 /// In netfilter, an `accept` in the node's own table does not override a `drop` in another one, so the rules have to be in
-/// the firewall's chain. They go to its end: they replace only the default, and rules of the machine's operator still apply.
+/// the firewall's chain. With iptables they go to its end, so that rules of the machine's operator still apply.
 /// They name only the node's interface. The steps' router behind it refuses incoming connections and isolates the steps.
 struct MachineFirewall: Sendable {
     /// The node's end of the link to the steps' router.
@@ -25,17 +25,23 @@ struct MachineFirewall: Sendable {
             let missing = ["iifname", "oifname"].filter { match in
                 !rules.contains { $0.starts(with: [match, "\"\(interface)\""]) }
             }
-            // firewalld's policy is a last rule that rejects.
-            let reject = chain == Self.firewalldChain ? rules.last { $0.first == "reject" }?.last : nil
-            guard !missing.isEmpty, reject != nil || rules.contains(where: { $0.contains("drop;") }) else { continue }
-            let command = reject.map { "insert rule \(chain) position \($0)" } ?? "add rule \(chain)"
-            // iptables refuses a table with expressions that it does not know, such as `ct state`.
-            if (try? nft.run(missing.map { "\(command) \($0) \"\(interface)\" counter accept" })) != nil {
-                changed.append(chain)
-            } else if reject != nil, firewalld("query") == nil, firewalld("add") != nil {
-                // Since version 2.2, no other process may change firewalld's table.
-                changed.append("firewalld's zone trusted")
+            guard !missing.isEmpty else { continue }
+            var command = "add rule \(chain)"
+            if chain == Self.firewalldChain {
+                guard firewalld("query") == nil else { continue }
+                if firewalld("add") != nil {
+                    changed.append("firewalld's zone trusted")
+                    continue
+                }
+                // A node in a container has no firewall-cmd. The zones reject, so the rules go before the jump to them.
+                guard let handle = rules.first(where: { $0.first == "jump" })?.last else { continue }
+                command = "insert rule \(chain) position \(handle)"
+            } else if !rules.contains(where: { $0.contains("drop;") }) {
+                continue
             }
+            // iptables refuses a table with expressions that it does not know, such as `ct state`.
+            let lines = missing.map { "\(command) \($0) \"\(interface)\" counter accept" }
+            if (try? nft.run(lines)) != nil { changed.append(chain) }
         }
         for (program, rules) in legacyChains() where rules.contains(["-P", "FORWARD", "DROP"]) {
             let missing = ["-i", "-o"].map { ["-A", "FORWARD", $0, interface, "-j", "ACCEPT"] }
