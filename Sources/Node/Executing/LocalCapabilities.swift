@@ -9,6 +9,7 @@ package import Worker
 package final class LocalCapabilities: Sendable {
     /// How long emulators and devices are not detected again.
     private static let detectionInterval = Duration.seconds(3)
+    private static let networkRetryPeriod = Duration.seconds(10)
 
     /// The parts of the node's description that do not change while it runs.
     private let configured: KnownNode
@@ -51,7 +52,16 @@ package final class LocalCapabilities: Sendable {
         if isForeign || !constraints.devices.isEmpty { detected.withLock { $0 = nil } }
     }
 
-    /// Whether this node may run the vertex. Gossip can be out of date, and only this node's policy grants entitlements.
+    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
+    package func watchNetwork() async {
+        while (try? await Task.sleep(for: Self.networkRetryPeriod)) != nil {
+            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryPeriod / 2) }
+        }
+    }
+
+    /// Whether this node may run the vertex.
+    ///
+    /// Gossip can be out of date, and only this node's policy grants entitlements.
     ///
     /// `awaitsProbe` waits for the first probe of the step network, which is pointless without another node to go to.
     func admits(_ execution: Execution, awaitsProbe: Bool) async -> Bool {

@@ -10,7 +10,6 @@ internal import Worker
 /// What a node says of its load and of what it holds.
 extension Node {
     private static let loadPeriod = Duration.seconds(1)
-    private static let networkRetryPeriod = Duration.seconds(10)
 
     /// Reports the load again and again until the task is cancelled.
     func watchLoad() async {
@@ -23,13 +22,6 @@ extension Node {
             } catch {
                 return
             }
-        }
-    }
-
-    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
-    static func watchStepNetwork(_ steps: StepExecutor) async {
-        while (try? await Task.sleep(for: networkRetryPeriod)) != nil {
-            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: networkRetryPeriod / 2) }
         }
     }
 

@@ -66,7 +66,7 @@ package final class Node: Sendable {
             ExecutionParts.Settings(
                 slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
                 givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
-            stores: root.stores, steps: steps, capabilities: Self.capabilities(settings, root.selfID, steps),
+            stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
         home = try HomeParts(
@@ -104,16 +104,6 @@ package final class Node: Sendable {
                     logger.warning("\($0)")
                 }, devices: settings.devices),
             snapshots: stores.snapshots)
-    }
-
-    private static func capabilities(
-        _ settings: NodeParameters, _ id: PeerID, _ steps: StepExecutor
-    ) -> LocalCapabilities {
-        var platforms = settings.platforms
-        if let native = platforms.firstIndex(of: .host) { platforms.swapAt(0, native) }
-        var node = KnownNode(peer: id, platforms: platforms, slots: settings.slots)
-        (node.name, node.labels, node.capabilities) = (settings.name, settings.labels, settings.configuredCapabilities)
-        return LocalCapabilities(node, devices: DeviceListing(settings.devices), steps: steps)
     }
 
     private static func history(
@@ -174,7 +164,7 @@ package final class Node: Sendable {
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
         jobs.start { [weak self] in await self?.keepCopies() }
-        jobs.start { [steps] in await Self.watchStepNetwork(steps) }
+        jobs.start { [executing] in await executing.executor.capabilities.watchNetwork() }
         jobs.start { [live] in await live.run() }
         stores.snapshots.sweeper.begin()
         await discover()

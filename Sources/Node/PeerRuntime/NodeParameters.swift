@@ -9,6 +9,7 @@ package import OCI
 package import Ports
 package import Registry
 package import Sodium
+internal import Solver
 package import Telemetry
 package import Worker
 
@@ -99,6 +100,15 @@ package struct NodeParameters: Sendable {
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
         NodeCapabilities(entitlements: Array(entitlements)).union(networkMode == .none ? .noStepNetwork : [])
+    }
+
+    /// The capabilities of a node with these settings, including those that it detects.
+    func capabilities(of id: PeerID, steps: StepExecutor) -> LocalCapabilities {
+        var nativeFirst = platforms
+        if let native = platforms.firstIndex(of: .host) { nativeFirst.swapAt(0, native) }
+        var node = KnownNode(peer: id, platforms: nativeFirst, slots: slots)
+        (node.name, node.labels, node.capabilities) = (name, labels, configuredCapabilities)
+        return LocalCapabilities(node, devices: DeviceListing(devices), steps: steps)
     }
 
     /// Keeps cache mounts with these ids on this node; `*` at the end of one stands for any rest.

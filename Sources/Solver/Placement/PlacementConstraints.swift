@@ -14,7 +14,9 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var entitlements: [String] = []
     /// Conditions on the node's labels; all of them have to hold.
     package var labels: [LabelConstraint] = []
-    /// The CDI devices that the node has to have. Only the executor knows whether it has these very devices.
+    /// The CDI devices that the node has to have.
+    ///
+    /// Only the executor knows whether it has these very devices.
     package var devices: [String] = []
     /// Whether the node has to give steps a network.
     package var needsNetwork = false
@@ -25,7 +27,9 @@ package struct PlacementConstraints: Hashable, Sendable {
 
     package init(platform: Platform? = nil) { self.platform = platform }
 
-    /// Whether the node meets all requirements. Its load and health are not considered.
+    /// Whether the node meets all requirements.
+    ///
+    /// Its load and health are not considered.
     package func isSatisfied(by node: KnownNode) -> Bool {
         !excludedNodes.contains(node.peer) && unmet(by: node).isEmpty
     }

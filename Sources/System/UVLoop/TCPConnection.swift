@@ -103,7 +103,9 @@ package struct TCPConnection: ~Copyable {
         return Int(max(0, linux_retransmissions(descriptor)))
     }
 
-    /// Makes the close send a reset. An ordinary close would wait behind data that does not get through.
+    /// Makes the close send a reset.
+    ///
+    /// An ordinary close would wait behind data that does not get through.
     package func resetOnClose() {
         var descriptor: Int32 = -1
         guard let stream = box.handle, uv_fileno(stream, &descriptor) == 0 else { return }

@@ -8,7 +8,9 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
 
     /// Steps on the node have only loopback, unless they use the host's network.
     package static let noStepNetwork = NodeCapabilities(rawValue: 1 << 0)
-    /// The node has at least one CDI device. Device names do not fit into gossip, so the executor checks them.
+    /// The node has at least one CDI device.
+    ///
+    /// Device names do not fit into gossip, so the executor checks them.
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
 
     /// The entitlements that a node's policy controls, in the order of their bits.

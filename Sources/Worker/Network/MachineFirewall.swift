@@ -16,7 +16,9 @@ struct MachineFirewall: Sendable {
     /// Each legacy program, with the file that lists the tables in use.
     private static let legacyPrograms = [("iptables", "ip_tables_names"), ("ip6tables", "ip6_tables_names")]
 
-    /// Adds the rules that are missing. Failures are ignored, because the probe reports their effect.
+    /// Adds the rules that are missing.
+    ///
+    /// Failures are ignored, because the probe reports their effect.
     ///
     /// - Returns: the names of the chains or zones that were changed.
     func allow() -> [String] {

@@ -45,7 +45,9 @@ package actor StallMonitor {
         self.logger = logger
     }
 
-    /// Starts the diagnoses and rechecks that are due, without waiting for them. Call it about once a second.
+    /// Starts the diagnoses and rechecks that are due, without waiting for them.
+    ///
+    /// Call it about once a second.
     package func poll() async {
         let stuck = await links.retransmissions().filter { $0.value >= Self.retransmissionsMin }.keys
         for peer in cluster.takeFailedDials().union(stuck)
@@ -88,7 +90,7 @@ package actor StallMonitor {
         return false
     }
 
-    /// Small packets get through now. If the next retransmission is lost as well, the path drops the larger ones.
+    /// Whether the next retransmission is lost although small packets get through, so that the path drops large ones.
     private func losesNextRetransmission(to peer: PeerID) async throws -> Bool {
         let before = await retransmissions(to: peer)
         let deadline = ContinuousClock.now + Self.diagnosisTimeout
@@ -161,7 +163,9 @@ package actor StallMonitor {
         return passed == true
     }
 
-    /// Answers a peer's echo. Peers send echoes only after a stall, so a failed one may be this node's fault.
+    /// Answers a peer's echo.
+    ///
+    /// Peers send echoes only after a stall, so a failed one may be this node's fault.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async {
         let passed = try? await withTimeLimit(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
         guard passed != true else { return await stream.finish() }
