@@ -9,6 +9,7 @@ package import Worker
 package final class LocalCapabilities: Sendable {
     /// How long emulators and devices are not detected again.
     private static let detectionInterval = Duration.seconds(3)
+    private static let networkRetryPeriod = Duration.seconds(10)
 
     /// The parts of the node's description that do not change while it runs.
     private let configured: KnownNode
@@ -49,6 +50,13 @@ package final class LocalCapabilities: Sendable {
     package func refresh(for constraints: PlacementConstraints) {
         let isForeign = constraints.platform.map { $0.architecture != Platform.host.architecture } ?? false
         if isForeign || !constraints.devices.isEmpty { detected.withLock { $0 = nil } }
+    }
+
+    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
+    package func watchNetwork() async {
+        while (try? await Task.sleep(for: Self.networkRetryPeriod)) != nil {
+            if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryPeriod / 2) }
+        }
     }
 
     /// Whether this node may run the vertex.

@@ -52,14 +52,3 @@ extension Node {
         await peers.cluster.setHoldings(holdings)
     }
 }
-
-extension StepExecutor {
-    private static let networkRetryPeriod = Duration.seconds(10)
-
-    /// Probes a step network that does not work until it does again; ends when the task is cancelled.
-    func watchNetwork() async {
-        while (try? await Task.sleep(for: Self.networkRetryPeriod)) != nil {
-            if networkProblem != nil { await probeNetwork(maxAge: Self.networkRetryPeriod / 2) }
-        }
-    }
-}
