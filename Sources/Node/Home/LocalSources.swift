@@ -120,7 +120,7 @@ package actor LocalSources {
         }
         if old == nil { kept[name]?.imported = nil }
         var layer = try await sync(request, into: name, session: session, progress: progress)
-        guard layer.id != baseline else { return layer }
+        guard layer.id != old?.id else { return layer }
         if let old, request.comparison == .metadata {
             let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
                 // The caller notices a layer that is gone or damaged, and asks again.
