@@ -226,7 +226,7 @@ package final class StoreIntegrity: Sendable {
     func revoke(_ keys: Set<CacheKey>) async {
         let all = Array(keys.union((try? log.pendingRevocations()) ?? []))
         guard !all.isEmpty else { return }
-        // MERGE: await records.revoke(all)
+        // REVOKE
         // A node that is stopping repeats the revocation at its next start, as does one that cannot write.
         if !Task.isCancelled { try? log.finishRevocations(of: all) }
         state.withLock { $0.revoked += UInt64(all.count) }
