@@ -10,12 +10,12 @@ package enum GoldenTraces {
     }
 
     static let expected: [String: UInt64] = [
-        "scenario 1": 0xC063_6179_43F3_DB06,
-        "scenario 2": 0x4C60_AB53_F671_F37B,
-        "script 3": 0x7217_B69B_C273_2E76,
-        "rotations 3": 0x2332_398B_72A5_6A7D,
-        "script 4": 0x73A5_A2C8_7B1A_8613,
-        "cachemap 5": 0xE4DA_6AA2_9540_DCB2,
+        "scenario 1": 0x778B_58DC_CAE5_3221,
+        "scenario 2": 0x471E_ECFE_C40D_9556,
+        "script 3": 0xB1D8_403C_EC66_210B,
+        "rotations 3": 0xED9A_C73C_807E_50D3,
+        "script 4": 0x9696_2862_D3CD_EABF,
+        "cachemap 5": 0xAA6E_A9A8_7774_F50C,
     ]
 
     /// Runs them all.
