@@ -11,7 +11,9 @@ struct DirectoryPatch {
     private let root: FileDescriptor
     private let old: LayerManifest
     private let new: LayerManifest
-    /// Files of which only the times, mode or owner change. They keep their inodes, on which steps may hold locks.
+    /// Files of which only the times, mode or owner change.
+    ///
+    /// They keep their inodes, on which steps may hold locks.
     private var touched: [LayerEntry] = []
     /// The entries that `apply` moves into the directory, with their parents.
     private(set) var staged: [LayerEntry] = []

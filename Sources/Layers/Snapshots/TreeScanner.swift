@@ -33,8 +33,9 @@ struct TreeScanner {
     var known = FileDigests()
     /// Contents known from the layers that files were copied from.
     var copied = CopiedContents()
-    /// For a tree that is being written to: a directory to create, into which unknown files are copied before they are
-    /// read. Paths that vanish during the scan are then left out.
+    /// For a tree that is being written to: a directory to create, which gets a copy of each unknown file.
+    ///
+    /// The copies are read in place of the files, and paths that vanish during the scan are left out.
     var spool: String?
     /// The copies in the `spool`.
     private(set) var spooled = FileLocations()
