@@ -77,6 +77,16 @@ struct ConstraintTests {
         }
     }
 
+    @Test func `a build without the entitlement does not get the cached result of a privileged step`() async throws {
+        try await TestCluster.with(2, change: Self.allowEntitlements) { cluster in
+            _ = try await executor("a", cluster, entitlements: ["network.host"]) { $0.exec.network = .host }
+            let error = await #expect(throws: BuildError.self) {
+                try await executor("a", cluster) { $0.exec.network = .host }
+            }
+            #expect(error?.message.contains("network.host is not allowed") == true)
+        }
+    }
+
     @Test func `a container on the coordinator does not get an entitlement that only a peer allows`() async throws {
         try await TestCluster.with(2, change: Self.allowEntitlements) { cluster in
             var request = BuildRequest(reference: "b", session: cluster.session("s"))

@@ -42,7 +42,7 @@ extension PlacementConstraints {
 
 extension Pb_ExecOp {
     /// The entitlements without which the step does not run.
-    var requiredEntitlements: [String] {
+    package var requiredEntitlements: [String] {
         (network == .host ? ["network.host"] : []) + (security == .insecure ? ["security.insecure"] : [])
     }
 }

@@ -94,6 +94,13 @@ final class Build: BuildHandle {
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         guard !definition.def.isEmpty else { return .scratch }
         let graph = try await untilStopped { [policy] in try await policy.pass(definition, policies) }
+        // Before any lookup: a cached result, or another build's run, is no way around --allow.
+        for vertex in graph.vertices {
+            guard case .exec(let exec) = vertex.operation.op,
+                let name = exec.requiredEntitlements.first(where: { !request.entitlements.contains($0) })
+            else { continue }
+            throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
+        }
         progress.announce(graph)
         let number = count.withLock { count in
             count += 1
