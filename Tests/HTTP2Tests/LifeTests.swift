@@ -97,6 +97,28 @@ struct LifeTests {
         }
     }
 
+    /// A whole window can arrive between a reader's look for a message and the start of its wait.
+    @Test
+    func `a stream of messages larger than the window never stalls`() async throws {
+        var limits = HTTP2Limits()
+        limits.windowBytes = 2 << 10
+        let (near, far) = (HTTP2Tunnel(.client, limits: limits), HTTP2Tunnel(.server, limits: limits))
+        let server = GRPCServer(transport: HTTP2ServerTransport(far), services: [EchoService()])
+        let client = GRPCClient(transport: HTTP2ClientTransport(near))
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask { try await server.serve() }
+            for (from, to) in [(near, far), (far, near)] {
+                group.addTask {
+                    while let bytes = await from.nextOutput() { _ = bytes.withUnsafeBytes { to.receive($0) } }
+                }
+            }
+            let messages = [[UInt8]](repeating: [UInt8](repeating: 2, count: 3 << 10), count: 10_000)
+            #expect(try await client.exchange(.echo, messages).count == messages.count)
+            for tunnel in [near, far] { tunnel.close(reason: "over") }
+            try await group.waitForAll()
+        }
+    }
+
     @Test
     func `calls go through a tunnel in the messages of something else`() async throws {
         let (near, far) = (HTTP2Tunnel(.client, limits: HTTP2Limits()), HTTP2Tunnel(.server, limits: HTTP2Limits()))

@@ -112,7 +112,9 @@ extension HTTP2Connection {
             case .part(let part): return part
             case .end: return nil
             case .failed(let error): throw error
-            case .nothingYet: await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil }
+            case .nothingYet:
+                // Bytes that arrived since `take` may have used up the window: the next `take` opens it.
+                await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil && state.windowDebt == 0 }
             }
         }
     }
