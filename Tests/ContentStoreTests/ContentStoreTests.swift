@@ -101,7 +101,7 @@ private final class Directory {
         let reader = try store.reader(of: digest)
         let found = try #require(try reader.damage())
         #expect(found.digest == digest && found.size == 1_300_000 && found.path == store.path(of: digest))
-        #expect(try found.actual == Digest.of(store.read(digest)))
+        #expect(try found.actual == Digest.of(reader.bytes(at: 0, count: 1_300_000)))
         try store.delete(reader)
         #expect(!store.contains(digest))
         try store.delete(reader)
