@@ -4,6 +4,37 @@ internal import Testing
 /// Cache mounts across builds and restarts of node processes.
 extension EndToEnd {
     @Suite struct CacheMounts {
+        @Test func `a result that survives its coordinator has its writes to the mount too`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let (a, b) = (try cluster["a"], try cluster["b"])
+                // Only steps of a second or more are replicated for a failover. The second step waits only on node a.
+                let context = try workspace.context(
+                    """
+                    FROM base AS build
+                    RUN --mount=type=cache,target=/c sleep 1.5; echo package >/c/p
+                    RUN --mount=type=secret,id=wait while [ -s /run/secrets/wait ]; do sleep 1; done
+                    RUN --mount=type=cache,target=/c cp /c/p /seen
+                    FROM scratch
+                    COPY --from=build /seen /
+
+                    """)
+                let secret = try workspace.write("wait", to: "wait")
+                let build = try workspace.start(
+                    [try TestNode.binary(), "build", "--addr", "\(a.address),\(b.address)", "--progress", "plain"]
+                        + ["--build-context", cluster.base.argument, "--secret", "id=wait,src=" + secret]
+                        + ["-o", workspace.path + "/out", context])
+                try await eventually("a replica of its result", state: { build.errors + a.log }) {
+                    try await b.status().members.first { $0.name == "b" }?.cacheKeys ?? 0 > 0
+                }
+                try workspace.write("", to: "wait")
+                try await a.crash()
+                let result = try await build.end()
+                try #require(result.status == 0, "\(result.errors)")
+                #expect(try workspace.text(of: workspace.path + "/out/seen") == "package\n")
+            }
+        }
+
         @Test func `a step sees what a cached stage wrote on a node that has since been killed and restarted`()
             async throws
         {

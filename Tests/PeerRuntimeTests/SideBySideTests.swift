@@ -126,7 +126,8 @@ struct SideBySideTests {
 
     @Test func `no step runs a third time, nor a second beyond its own limit`() async throws {
         try await TestCluster.with(1) { cluster in
-            let limited = try await Run(["echo begun; " + Self.hungry], of: cluster, memory: 30 << 20).logOfFailure()
+            let limited = try await Run(["echo begun; \(Self.hungry) | cat"], of: cluster, memory: 30 << 20)
+                .logOfFailure()
             #expect(limited.contains("its own limit of memory of 30 MiB"))
             try confine(cluster.nodes[0], mebibytes: 50)
             let hopeless = try await Run(["echo begun; \(Self.hungry) || exit 2"], of: cluster).logOfFailure()

@@ -8,6 +8,12 @@ import Testing
     private static let whole = [UInt8](repeating: 1, count: 1_000_000)
     private static let damaged = [UInt8](repeating: 2, count: 2_000_000)
 
+    @Test func `a directory without a store is refused, and not created`() {
+        let root = FileManager.default.temporaryDirectory.path + "/peerbuild-verify-" + UUID().uuidString
+        #expect(throws: StoreVerificationError.self) { try StoreVerification(root: root, settingAside: false) }
+        #expect(!FileManager.default.fileExists(atPath: root))
+    }
+
     /// Runs `body` on the root of a node with two blobs, one of which has another byte than it had.
     private func withRoot(_ body: (_ root: String, _ damaged: Digest, _ file: String) throws -> Void) throws {
         let root = FileManager.default.temporaryDirectory.path + "/peerbuild-verify-" + UUID().uuidString

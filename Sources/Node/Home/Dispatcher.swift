@@ -259,7 +259,8 @@ struct Dispatcher: Sendable {
 
     private func executeHere(_ execution: Execution, _ work: Work) async throws -> Execution.Outcome {
         guard let copies = work.copies else { return try await executor.executeInSpan(execution, observer(of: work)) }
-        return try await copies.running(work.keyInBuild ?? work.assignment.key) {
+        let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
+        return try await copies.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }

@@ -68,7 +68,10 @@ package struct HomeParts: Sendable {
         self.jobs = jobs
         (steps, disk) = (executing.executor.steps, executing.disk)
         capabilities = executing.executor.capabilities
-        resultCopies = { copiesContexts ? HomeCopies(build: $0, stores: stores, executor: executing.executor) : nil }
+        resultCopies = {
+            copiesContexts
+                ? HomeCopies(build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
+        }
 
         let layouts = OCILayoutSource(loader: executing.loader)
         downloads = try HTTPSource(content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads")

@@ -1,4 +1,5 @@
 internal import ContentStore
+internal import Foundation
 package import OCI
 internal import Records
 internal import Snapshots
@@ -15,6 +16,9 @@ package final class StoreVerification: Sendable {
     ///   `NodeError`, `SnapshotError` or `ContentStoreError` when it cannot be read.
     package init(root: String, settingAside: Bool) throws {
         self.root = root
+        guard FileManager.default.fileExists(atPath: root + "/snapshots") else {
+            throw StoreVerificationError.noStore(root: root)
+        }
         try RootOwners(root: root).check()
         do {
             lock = try RootLock(root: root)
@@ -86,9 +90,11 @@ package struct VerifiedBlob: Sendable, Hashable {
 /// Why a store cannot be repaired.
 package enum StoreVerificationError: Error, CustomStringConvertible {
     case nodeRuns(root: String)
+    case noStore(root: String)
 
     package var description: String {
         switch self {
+        case .noStore(let root): "\(root) has no store; pass the --root directory of a node"
         case .nodeRuns(let root):
             "a node runs on \(root): stop it before --repair; "
                 + "without --repair the check works while it runs"

@@ -1,9 +1,11 @@
 package import Ports
 
-/// A limit of the node that a step or a container has exceeded.
+/// A limit of the node or the build that a step or a container has exceeded.
 package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
     /// The kernel killed one of its processes for lack of memory; `totalBytes` is the limit for all steps, if there is one.
     case memory(totalBytes: Int64?)
+    /// The kernel killed one of its processes at the limit that the build asked for, in bytes.
+    case ownMemory(Int64)
     /// It wrote more than the limit.
     case disk(StepDiskLimit)
     /// It failed after the kernel had refused it a new process or thread.
@@ -18,6 +20,7 @@ package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
             "out of memory: the node allows \(bytes >> 20) MiB for all steps together; make the step use less, "
                 + "give the node more memory, or raise its --step-memory-total"
         case .memory(nil): "out of memory: make the step use less, or give the node more memory"
+        case .ownMemory(let bytes): "out of memory: the build allows \(bytes >> 20) MiB for each step; raise --memory"
         case .disk(let limit):
             "the step wrote more than the disk limit of \(limit.bytes >> 20) MiB; make it write less, "
                 + "or raise the node's --step-disk-limit"

@@ -88,6 +88,9 @@ final class ResourceMonitor {
         // A shell may ignore the death of a child, and the step would then succeed with part of its work missing.
         if memory.kill == .shortage, subject.endsAtOOMKill {
             violation = .memory(totalBytes: subject.cgroups.limits.totalMemoryBytes)
+        } else if memory.kill == .ownLimit, subject.endsAtOOMKill, let bytes = subject.ownMemoryBytes {
+            // The limit is not part of the cache key, so builds without it would get that result too.
+            violation = .ownMemory(bytes)
         }
     }
 

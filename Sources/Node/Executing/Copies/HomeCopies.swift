@@ -18,22 +18,26 @@ package final class HomeCopies: Sendable {
     private let build: Digest
     private let store: RecordStore
     private let executor: Executor
+    private let mounts: ClusterMounts
+    /// Ids of the cache mounts that the build's steps have used on this node.
+    private let usedMounts = Mutex<Set<String>>([])
     private let results = Mutex(LoneResults())
     /// The end of the last copy, and how long a step waits for it.
     private let last = Mutex<(end: Promise<Void>, until: ContinuousClock.Instant)?>(nil)
 
     /// Begins for the build with this reference.
-    package init(build: String, stores: NodeStores, executor: Executor) {
+    package init(build: String, stores: NodeStores, executor: Executor, mounts: ClusterMounts) {
         self.build = Digest.of(build.utf8)
         store = stores.records
         self.executor = executor
+        self.mounts = mounts
     }
 
     /// Runs a step of the build at this node, once earlier results have their copy or that takes too long.
     ///
-    /// The step's result will be recorded under `key`.
+    /// The step's result will be recorded under `key`; `mountIDs` are the ids of its cache mounts.
     package func running(
-        _ key: CacheKey, _ step: () async throws -> Execution.Outcome
+        _ key: CacheKey, mountIDs: [String], _ step: () async throws -> Execution.Outcome
     ) async throws -> Execution.Outcome {
         var made: (key: CacheKey, seconds: Double)?
         begin(results.withLock { $0.placed() })
@@ -42,6 +46,7 @@ package final class HomeCopies: Sendable {
             _ = try await withTimeLimit(until - .now) { try await end.value }
         }
         let outcome = try await step()
+        usedMounts.withLock { $0.formUnion(mountIDs) }
         if case .finished(_, merged: false, _, let seconds) = outcome { made = (key, seconds) }
         return outcome
     }
@@ -58,6 +63,10 @@ package final class HomeCopies: Sendable {
 
     /// Whether a node keeps all of the batch now.
     private func give(_ batch: LoneResults.Batch) async -> Bool {
+        // A result that outlived its writes to a cache mount would keep its step from writing them again.
+        let giver = MountGiver(mounts)
+        await giver.pass(only: usedMounts.withLock(\.self))
+        guard await giver.left == 0 else { return false }
         let offers = batch.keys.compactMap { key -> Peerbuild_Peer_V1_CopyOffer? in
             guard let record = try? store.record(for: key), let aliases = try? store.aliasesWithReads(of: key) else {
                 return nil

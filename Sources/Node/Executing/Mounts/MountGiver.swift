@@ -6,7 +6,7 @@ internal import Solver
 internal import Transfer
 internal import Worker
 
-/// Replicates the cache mounts of a draining node to nodes that stay.
+/// Replicates cache mounts at once, for a drain or for the failover of a build, to nodes that stay.
 package actor MountGiver {
     /// Nodes that may refuse one mount in a pass.
     private static let takersMax = 4
@@ -25,10 +25,13 @@ package actor MountGiver {
     private var takers: [PeerID] { mounts.dialer.livePeers.filter { !$0.load.isDraining }.map(\.id) }
 
     /// Offers each mount with writes that no keeper has; ends early when the task is cancelled.
-    package func pass() async {
-        for mount in mounts.all where mounts.isExchanged(mount.facts.id) { await mounts.save(mount) }
+    ///
+    /// With `ids`, only the mounts with those ids are offered.
+    package func pass(only ids: Set<String>? = nil) async {
+        let chosen = mounts.all.filter { ids?.contains($0.facts.id) != false }
+        for mount in chosen where mounts.isExchanged(mount.facts.id) { await mounts.save(mount) }
         var (lacking, unsaved) = ([(key: String, vector: VersionVector)](), 0)
-        for key in Set(mounts.all.map(\.directory.key)).sorted() {
+        for key in Set(chosen.map(\.directory.key)).sorted() {
             let status = mounts.status(of: key)
             let isKept = keepers[key].map { $0.vector.covers(status.vector) && takers.contains($0.node) } ?? false
             if !status.vector.isEmpty, !isKept { lacking.append((key, status.vector)) }
