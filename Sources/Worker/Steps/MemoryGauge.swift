@@ -58,7 +58,9 @@ final class MemoryGauge {
         // Version 2 has the file from Linux 5.19 on.
         let peak = content(file)?.split(separator: "\n").first.flatMap { Int64($0) } ?? 0
         var use = MemoryUse(peakBytes: max(heldMax, peak - filesMax))
-        let isSuspect = code == ResourceMonitor.killedCode && machineKills.map { killsOfMachine ?? 0 > $0 } ?? false
+        // Without a count of its own, a kill on the machine is the step's if it died of it or held all that it may.
+        let isExposed = code == ResourceMonitor.killedCode || countedKills == nil && wasAtOwnLimit(peak: use.peakBytes)
+        let isSuspect = isExposed && machineKills.map { killsOfMachine ?? 0 > $0 } ?? false
         if kills ?? 0 > 0 || isSuspect { use.kill = wasAtOwnLimit(peak: peak) ? .ownLimit : .shortage }
         return use
     }
