@@ -144,6 +144,28 @@ extension EndToEnd {
             for server in [servers.s3, servers.github] { try await server.stop() }
         }
 
+        @Test(arguments: ["min", "max"])
+        func `an imported result is found again without the remote cache`(mode: String) async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let single = try TestNode("single", in: workspace, keyFile: nil)
+                try await single.start()
+                let (context, cache) = (try Self.project("one", changing: "", in: workspace), workspace.path + "/cache")
+                try await single.mustBuild(
+                    context, base: cluster.base, ["--cache-to", "type=local,mode=\(mode),dest=\(cache)"])
+                let node = cluster.nodes[0]
+                try await node.mustBuild(context, base: cluster.base, ["--cache-from", "type=local,src=" + cache])
+                for node in cluster.nodes.reversed() { try await node.mustBuild(context, base: cluster.base) }
+                #expect(try await cluster.executions() == 0)
+
+                // A step of which the cluster has only the key runs when its result is needed.
+                let changed = try Self.project("one", changing: "image", in: workspace)
+                try await cluster.nodes[1].mustBuild(changed, base: cluster.base, ["-o", workspace.path + "/out"])
+                let result = try workspace.text(of: workspace.path + "/out/result")
+                #expect(result == "runtime-one-1\nlock-one-1\ncode-one-1\nimage-one-2\nconfig-one-1\n")
+            }
+        }
+
         @Test func `two local exports each get their own manifest, and reset deletes unused blobs`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a"], in: workspace)

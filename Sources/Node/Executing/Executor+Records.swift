@@ -8,7 +8,7 @@ internal import Solver
 extension Executor {
     /// The record, if it is valid and derives from the same runs as the execution's inputs.
     func usable(_ record: FoundRecord?, for execution: Execution) -> FoundRecord? {
-        guard let record, record.result.lineage.agrees(with: execution.lineage) else { return nil }
+        guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
         // A record under the key of the build is the build's own run, from before a failover.
         guard execution.commonKey == nil else { return record }
         let generation = record.result.lineage[execution.key]?.generation ?? execution.generation

@@ -49,6 +49,11 @@ package final class RecordIndex: Sendable {
 
     /// This node's own record, if it is valid and all layers of its outputs are here.
     package func local(_ key: CacheKey) -> FoundRecord? {
+        localOrKeyOnly(key).flatMap { $0.isKeyOnly ? nil : $0 }
+    }
+
+    /// The same, or a record that has only the key.
+    package func localOrKeyOnly(_ key: CacheKey) -> FoundRecord? {
         let record: CacheRecord?
         do {
             record = try store.record(for: key)
@@ -87,14 +92,14 @@ package final class RecordIndex: Sendable {
 
     /// The bytes of the layers of this node's own record, for a peer that may come for it.
     package func bytes(of key: CacheKey) -> UInt64? {
-        guard let record = local(key) else { return nil }
+        guard let record = localOrKeyOnly(key) else { return nil }
         noteUse(of: key)
         return UInt64(clamping: Self.layers(of: record.result.outputs).totalBytes)
     }
 
     /// This node's own record for a peer; its layers stay here until the lease expires or `owner` releases it.
     package func lease(_ key: CacheKey, to owner: String) -> FoundRecord? {
-        guard let record = local(key) else { return nil }
+        guard let record = localOrKeyOnly(key) else { return nil }
         let layers = Self.layers(of: record.result.outputs).map(\.id)
         guard leases.withLock({ $0.grant(layers, to: owner, at: Self.now) }) else { return nil }
         noteUse(of: key)
@@ -169,9 +174,9 @@ package final class RecordIndex: Sendable {
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
     ///
     /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest
-    /// has not come yet are always asked. Records that fail `accepts` are passed over; by default, invalid ones.
+    /// has not come yet are always asked. Records that fail `accepts` are passed over; by default, invalid and key-only ones.
     package func find(_ key: CacheKey, asksAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
-        let accepts = accepts ?? { self.isValid($0) }
+        let accepts = accepts ?? { self.isValid($0) && !$0.isKeyOnly }
         // First, so that a digest which comes meanwhile counts in one of the two ways.
         let live = dialer.livePeers.map(\.id)
         let peers = asksAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
@@ -195,7 +200,7 @@ package final class RecordIndex: Sendable {
     package typealias Filter = @Sendable (FoundRecord) async -> Bool
 
     private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
-        if let record = local(key), await accepts(record) {
+        if let record = localOrKeyOnly(key), await accepts(record) {
             noteUse(of: key)
             meters.note { $0.foundHere += 1 }
             return record

@@ -119,7 +119,8 @@ package actor RecordReunion {
     ///
     /// - Returns: whether the own one ranks before the peer's.
     private func settle(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
-        guard let own = try store.record(for: key), records.isValid(FoundRecord(own, holders: [])),
+        guard !theirs.isKeyOnly, let own = try store.record(for: key), !FoundRecord(own, holders: []).isKeyOnly,
+            records.isValid(FoundRecord(own, holders: [])),
             records.isValid(theirs)
         else { return false }
         let ranks = (own: ResultRank(own.outputs), theirs: ResultRank(theirs.result.outputs))

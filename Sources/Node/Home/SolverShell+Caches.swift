@@ -35,7 +35,9 @@ extension SolverShell {
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
-        if let record = await records.find(key, asksAll: hasMoved(id), accepts: filter(for: id)) {
+        // A peer may have just imported this result without those above it. Until its digest arrives, they would run.
+        let asksAll = hasMoved(id) || Solver.View.mightSpareSteps(id, in: solver)
+        if let record = await records.find(key, asksAll: asksAll, accepts: filter(for: id)) {
             return handle(.lookedUp(id, key: key, record: record))
         }
         // A build that names no cache does not wait until those of another build are read.
@@ -102,15 +104,22 @@ extension SolverShell {
             await dispatcher.placer.downloaded(
                 bytes: loaded.bytes, seconds: (ContinuousClock.now - start) / .seconds(1))
             place.fulfil(loaded.place)
-            return await recorded(FoundRecord(canonicalKey: key, result: loaded.result), of: vertex)
+            return await recorded(FoundRecord(canonicalKey: key, result: loaded.result), of: id, vertex)
         }
         return nil
     }
 
     /// Records a loaded result, if it has all that the operation makes.
-    private func recorded(_ record: FoundRecord, of vertex: Vertex) async -> Executor.Loaded {
+    ///
+    /// The keys that its own key derives from are recorded with it, so that a build without the remote cache finds it too.
+    private func recorded(_ record: FoundRecord, of id: VertexID, _ vertex: Vertex) async -> Executor.Loaded {
         guard vertex.isWhole(record.result) else { return Executor.Loaded(record, isRecorded: false) }
         do {
+            for view in Solver.View.lineage(of: id, in: solver).dropLast() where view.isKeyedByDefinition {
+                guard let key = view.key, view.result == nil, records.localOrKeyOnly(key) == nil else { continue }
+                let keyOnly = FoundRecord(keyOnly: key, lineage: record.result.lineage)
+                try await records.add(keyOnly, key: key, aliases: [], cost: 0, name: view.vertex.name)
+            }
             try await records.add(record, key: record.canonicalKey, aliases: [], cost: 0, name: vertex.name)
             return Executor.Loaded(record, isRecorded: true)
         } catch {

@@ -9,9 +9,10 @@ package import LLB
 package struct AssumedRuns {
     private var runs: [(vertex: VertexID, id: Int64)] = []
 
-    /// Nil if the vertex cannot take the record, because its builds rely on other runs.
+    /// Nil if the vertex cannot take the record, because its builds rely on other runs or it needs more than a key.
     package init?(of record: FoundRecord, for id: VertexID, in solver: Solver) {
         guard let vertex = solver.live[id] else { return nil }
+        guard !record.isKeyOnly || (vertex.key == nil && !vertex.isResultWanted) else { return nil }
         let descent = Descent(of: vertex, with: record.result, in: solver.live)
         let replaced = Set(descent.contradicts ? [] : descent.ancestors.map(\.id))
         self.init(of: record.lineage, for: id, in: solver, replacing: replaced)

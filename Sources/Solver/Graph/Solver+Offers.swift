@@ -102,6 +102,8 @@ extension Solver {
         package let isTarget: Bool
         /// Whether its result is wanted only to start its branch early.
         package let isSpeculative: Bool
+        /// Whether its definition key is canonical although it reads files, because a remote cache matched that.
+        package let isKeyedByDefinition: Bool
         /// Builds that have it in their graphs.
         package let builds: [BuildID]
 
@@ -166,6 +168,16 @@ extension Solver.View {
         return seen.compactMap { solver.live[$0] }.sorted { $0.serial < $1.serial }.map { Self($0, in: solver) }
     }
 
+    /// Whether a hit would spare other steps: the vertex is a target, or looks up its definition key and reads their files.
+    package static func mightSpareSteps(_ id: VertexID, in solver: Solver) -> Bool {
+        guard let vertex = solver.live[id], !vertex.isSource else { return false }
+        return vertex.isTarget
+            || vertex.key == nil
+                && zip(vertex.inputs, vertex.dependencies).contains {
+                    $1 != .definition && solver.live[$0.vertex].map { !$0.isSource && $0.result == nil } == true
+                }
+    }
+
     /// The lineage of a vertex that a build holds; empty when it holds none of that digest.
     package static func lineage(of digest: Digest, for build: BuildID, in solver: Solver) -> [Solver.View] {
         solver.held[build]?.last { $0.digest == digest }.map { lineage(of: $0, in: solver) } ?? []
@@ -188,6 +200,7 @@ extension Solver.View {
         self.init(
             id: vertex.id, vertex: vertex.vertex, inputs: vertex.inputs, key: vertex.key, result: vertex.result,
             wantedOutputs: wanted, isTarget: !targets.isEmpty, isSpeculative: vertex.isSpeculative,
+            isKeyedByDefinition: vertex.dependsOnContent && vertex.key == vertex.definitionKey,
             builds: vertex.builds)
     }
 }

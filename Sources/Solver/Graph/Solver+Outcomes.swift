@@ -24,6 +24,10 @@ extension Solver {
         if var record = record?.without(vertex.distrusted), let runs = AssumedRuns(of: record, for: id, in: self) {
             runs.note(in: &live)
             live[id]?.key = record.canonicalKey
+            guard !record.isKeyOnly else {
+                live[id]?.state = .keyed
+                return wakeConsumers(of: id)
+            }
             if let definitionKey = vertex.definitionKey, definitionKey != key {
                 record.reads = vertex.reads
                 effects.append(.alias(definitionKey, record))

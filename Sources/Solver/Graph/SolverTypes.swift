@@ -64,6 +64,16 @@ package struct FoundRecord: Hashable, Sendable {
         self.reads = reads
     }
 
+    /// A record without a result, for a step that a remote cache matched by its definition.
+    ///
+    /// Results loaded from that cache have keys that derive from this key; it lets later builds find them.
+    package init(keyOnly key: CacheKey, lineage: Lineage) {
+        self.init(canonicalKey: key, result: VertexResult(outputs: [nil], holders: [], lineage: lineage))
+    }
+
+    /// Whether it only says that the key is the canonical one of its step.
+    package var isKeyOnly: Bool { result.outputs == [nil] }
+
     /// All runs that the hit relies on.
     package var lineage: Lineage { Lineage(merging: [result.lineage, reads]) }
 }
