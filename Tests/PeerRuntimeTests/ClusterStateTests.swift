@@ -108,7 +108,7 @@ struct ClusterStateTests {
                 let entry = MapEntry(key: key, cost: Double(number + 1), lastUsed: 1)
                 try owner.store.store(
                     CacheRecord(
-                        key: key, canonicalKey: key, outputs: [nil], created: 1, lastUsed: 1, cost: entry.cost,
+                        key: key, canonicalKey: key, outputs: [.scratch], created: 1, lastUsed: 1, cost: entry.cost,
                         description: "step \(number)"))
                 entries.append(entry)
             }
@@ -133,7 +133,8 @@ struct ClusterStateTests {
             let key = CacheKey(Digest.of([1]))
             try owner.store.store(
                 CacheRecord(
-                    key: key, canonicalKey: key, outputs: [nil], created: 1, lastUsed: 1, cost: 1, description: "step"))
+                    key: key, canonicalKey: key, outputs: [.scratch], created: 1, lastUsed: 1, cost: 1,
+                    description: "step"))
             try await TestCluster.wait("the digest is there") {
                 await reader.digests.withoutDigest(among: [owner.selfID]).isEmpty
             }

@@ -14,9 +14,10 @@ package final class GitHubCacheServer: Sendable {
 
     /// May write the caches of the main branch.
     package static let token: String = {
-        let claims = #"{"ac":"[{\"Scope\":\"refs/heads/main\",\"Permission\":3}]"}"#
+        let claims = #"{"ac":"[{\"Scope\":\"refs/heads/main\",\"Permission\":3}]","nbf":1,"exp":4102444800}"#
         let payload = Data(claims.utf8).base64EncodedString().replacing("=", with: "").replacing("+", with: "-")
-        return "e30.\(payload.replacing("/", with: "_")).sig"
+        // BuildKit insists on a validity period, and on an algorithm in the header.
+        return "eyJhbGciOiJIUzI1NiJ9.\(payload.replacing("/", with: "_")).sig"
     }()
 
     private let entries = Mutex<[Entry]>([])

@@ -18,8 +18,8 @@ extension SolverShell {
 
     private func surroundings(of id: VertexID) -> [Solver.View] { Solver.View.surroundings(of: id, in: solver) }
 
-    /// The record of a key, wherever it is.
-    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key) }
+    /// The record of a key, wherever it is, even if its holder's digest has not arrived yet.
+    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, asksAll: true) }
 
     /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
     private func filter(for id: VertexID) -> RecordIndex.Filter {
