@@ -1,8 +1,11 @@
+import CacheMap
 import Foundation
 import LLB
 import OCI
+import Peers
 import Ports
 import Provenance
+import Records
 import Sodium
 import Testing
 
@@ -97,6 +100,10 @@ import Testing
             let coordinator = cluster.nodes[0]
             try await coordinator.setDraining(node: "n0", true)
             for name in ["cold", "cached"] {
+                let keys = try cluster.nodes[1].store.allKeys()
+                try await TestCluster.wait("the cache map has the peer's keys") {
+                    await coordinator.digests.holders(of: keys).allSatisfy { !$0.isEmpty }
+                }
                 try await Self.withBuild(name, at: coordinator, cluster.session("s")) { build in
                     let reference = try await build.load(try TestGraph.chain(["echo 1 > /1", "echo 2 > /2"]))
                     try await build.evaluate(reference)
