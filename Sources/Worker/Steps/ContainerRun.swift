@@ -115,8 +115,8 @@ struct ContainerRun {
         var attempts = 0
         while true {
             let isCancelled = requests[cancelIndex].fd < 0
-            let patience = isCancelled ? Self.killIntervalMilliseconds : monitor.waitMilliseconds
-            let count = poll(&requests, nfds_t(requests.count), patience)
+            let timeoutMilliseconds = isCancelled ? Self.killIntervalMilliseconds : monitor.waitMilliseconds
+            let count = poll(&requests, nfds_t(requests.count), timeoutMilliseconds)
             if count < 0 { continue }
             for index in streams.indices where requests[index].revents != 0 {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }

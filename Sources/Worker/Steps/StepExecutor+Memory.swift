@@ -2,7 +2,7 @@ internal import Files
 internal import LLB
 internal import Ports
 
-/// The control groups in which steps are measured and limited.
+/// The cgroups in which steps are measured and limited.
 extension StepExecutor {
     /// The control group around this node's steps, and whether it is one of version 2.
     package var controlGroup: (path: String, isUnified: Bool) {
