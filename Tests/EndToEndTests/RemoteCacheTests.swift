@@ -155,7 +155,7 @@ extension EndToEnd {
                     context, base: cluster.base, ["--cache-to", "type=local,mode=\(mode),dest=\(cache)"])
                 let node = cluster.nodes[0]
                 try await node.mustBuild(context, base: cluster.base, ["--cache-from", "type=local,src=" + cache])
-                try await node.mustBuild(context, base: cluster.base)
+                for node in cluster.nodes { try await node.mustBuild(context, base: cluster.base) }
                 #expect(try await cluster.executions() == 0)
 
                 // A step of which the cluster has only the key runs when its result is needed.

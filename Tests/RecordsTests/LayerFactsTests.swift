@@ -95,6 +95,20 @@ private func withScratch(_ body: (String) throws -> Void) throws {
         #expect(try rows(among: 2_000) == rows(among: 20))
     }
 
+    @Test func `a record without layers is stale once all records with layers are a day newer`() throws {
+        try withScratch { path in
+            let store = try RecordStore(path: path)
+            let day: Int64 = 86_400
+            try store.store([
+                (record(1, [1], at: 2 * day), []), (record(2, [2], at: 9 * day), []), (record(3, [], at: day), []),
+                (record(4, [], at: day + 1), []),
+            ])
+            #expect(try store.keysWithoutLayers(onlyStale: true) == [key(3)])
+            try store.delete([key(1)], layers: [layer(1).id])
+            #expect(try Set(store.keysWithoutLayers(onlyStale: true)) == [key(3), key(4)])
+        }
+    }
+
     @Test func `records go with their layers' facts, and those without layers are found`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)

@@ -1,3 +1,4 @@
+import CacheMap
 import ClusterModel
 import LLB
 import OCI
@@ -86,6 +87,28 @@ import Testing
         #expect(Set(world.ran).isSuperset(of: ["b", "copy /out /", "c"]) == !isNextThere)
         #expect(world.ran.isEmpty == isNextThere)
         #expect(world.fulfilled["b1"]?.count == 1)
+    }
+
+    @Test(arguments: UInt64(0)..<16, [true, false])
+    func `steps with key-only records start only if a later step misses`(seed: UInt64, isLastThere: Bool) throws {
+        var builder = GraphBuilder()
+        let base = builder.source("docker-image://base@1")
+        let copy = builder.copy("/src", from: builder.source("local://context"), onto: builder.run("a", on: base))
+        let graph = try builder.graph(for: builder.run("b", on: copy))
+        var first = SolverHarness(seed: seed)
+        try first.request("b1", graph)
+        first.settle()
+
+        var world = SolverHarness(seed: seed)
+        for (run, command) in zip(first.runs, first.ran) {
+            let isWhole = command == "b" && isLastThere
+            world.records[run.key] =
+                isWhole ? first.records[run.key] : FoundRecord(keyOnly: run.key, lineage: Lineage())
+        }
+        try world.request("b2", graph)
+        world.settle()
+        #expect(world.ran.filter { ["a", "b"].contains($0) } == (isLastThere ? [] : ["a", "b"]))
+        #expect(world.fulfilled["b2"]?.count == 1)
     }
 
     @Test func `a step runs for an output that its offered result lacks`() throws {

@@ -208,9 +208,13 @@ extension RecordStore {
         return connection
     }
 
-    /// Keys of records that name no layer: nothing that is removed takes them along.
-    package func keysWithoutLayers() throws(RecordStoreError) -> [CacheKey] {
-        try rows("SELECT key FROM records WHERE NOT EXISTS (SELECT 1 FROM record_layers WHERE key = records.key)")
+    /// Keys of records that name no layer, which no eviction of a layer deletes.
+    ///
+    /// With `onlyStale`, those that were last used a day or more before every record that has layers.
+    package func keysWithoutLayers(onlyStale: Bool = false) throws(RecordStoreError) -> [CacheKey] {
+        let hasLayers = "EXISTS (SELECT 1 FROM record_layers WHERE key = records.key)"
+        let isStale = "last_used <= (SELECT last_used FROM records WHERE \(hasLayers) ORDER BY 1 LIMIT 1) - 86400"
+        return try rows("SELECT key FROM records WHERE NOT \(hasLayers)" + (onlyStale ? " AND " + isStale : ""))
             .compactMap { $0.first?.digest.map(CacheKey.init) }
     }
 }

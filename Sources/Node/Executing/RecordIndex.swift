@@ -275,6 +275,21 @@ package final class RecordIndex: Sendable {
         await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
     }
 
+    /// Stores and announces those key-only records whose keys have no record here, with one write to the disk.
+    package func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws {
+        let now = UnixTime.now() / 1_000_000_000
+        let new = records.filter { isValid($0.record) && localOrKeyOnly($0.record.canonicalKey) == nil }.map {
+            var stored = CacheRecord(
+                key: $0.record.canonicalKey, canonicalKey: $0.record.canonicalKey, outputs: $0.record.result.outputs,
+                created: now, lastUsed: now, cost: 0, description: $0.name)
+            stored.lineage = $0.record.result.lineage
+            return stored
+        }
+        guard !new.isEmpty else { return }
+        try await BlockingThread.runPooled { [store] in try store.store(new.map { ($0, []) }) }
+        await digests.add(new.map { MapEntry(key: $0.key, cost: 0, lastUsed: now) })
+    }
+
     /// Lets a record that is here be found under one more key, as long as the runs in `reads` are valid.
     package func add(alias: CacheKey, reads: Lineage, to key: CacheKey) async throws {
         guard invalidations.table.isValid(reads), try store.addAlias(alias, reads: reads, to: key),

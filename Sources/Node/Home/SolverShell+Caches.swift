@@ -115,11 +115,13 @@ extension SolverShell {
     private func recorded(_ record: FoundRecord, of id: VertexID, _ vertex: Vertex) async -> Executor.Loaded {
         guard vertex.isWhole(record.result) else { return Executor.Loaded(record, isRecorded: false) }
         do {
-            for view in Solver.View.lineage(of: id, in: solver).dropLast() where view.isKeyedByDefinition {
-                guard let key = view.key, view.result == nil, records.localOrKeyOnly(key) == nil else { continue }
-                let keyOnly = FoundRecord(keyOnly: key, lineage: record.result.lineage)
-                try await records.add(keyOnly, key: key, aliases: [], cost: 0, name: view.vertex.name)
-            }
+            try await records.add(
+                keyOnly: Solver.View.lineage(of: id, in: solver).dropLast().compactMap { view in
+                    guard let key = view.key, view.result == nil, !view.inputs.isEmpty else { return nil }
+                    // A definition key stands for the files of particular runs; any other key is valid by itself.
+                    let lineage = view.isKeyedByDefinition ? record.result.lineage : Lineage()
+                    return (FoundRecord(keyOnly: key, lineage: lineage), view.vertex.name)
+                })
             try await records.add(record, key: record.canonicalKey, aliases: [], cost: 0, name: vertex.name)
             return Executor.Loaded(record, isRecorded: true)
         } catch {

@@ -75,7 +75,7 @@ extension Node {
         let isLast = layers.count == stores.snapshots.totals.layers
         let keys = Set(
             try layers.flatMap { try stores.records.keys(using: $0) }
-                + (isLast ? stores.records.keysWithoutLayers() : []))
+                + stores.records.keysWithoutLayers(onlyStale: !isLast))
         await peers.digests.remove(try keys.flatMap { try [$0] + stores.records.aliases(of: $0) })
         do { try await remove(layers, usages, keys, isLast: isLast, promisedUntil, removed) } catch {
             // Whoever was to hear of it has gone: what is left is there for the other nodes again.
@@ -91,7 +91,8 @@ extension Node {
         _ promisedUntil: ContinuousClock.Instant?, _ removed: (CacheUsage) async throws -> Void
     ) async throws {
         if !keys.isEmpty, !peers.cluster.livePeers.isEmpty { try await Task.sleep(for: peers.gossipPeriod) }
-        if isLast { try stores.records.delete(stores.records.keysWithoutLayers(), layers: []) }
+        // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
+        try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removedAtOnce) {
             let isPromised = promisedUntil.map { ContinuousClock.now < $0 } ?? true
             let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removedAtOnce)]))

@@ -12,7 +12,14 @@ package struct AssumedRuns {
     /// Nil if the vertex cannot take the record, because its builds rely on other runs or it needs more than a key.
     package init?(of record: FoundRecord, for id: VertexID, in solver: Solver) {
         guard let vertex = solver.live[id] else { return nil }
-        guard !record.isKeyOnly || (vertex.key == nil && !vertex.isResultWanted) else { return nil }
+        if record.isKeyOnly {
+            guard vertex.isSpeculative || vertex.key == nil && !vertex.isResultWanted else { return nil }
+            // Only a vertex that takes its key from the record relies on the record's runs.
+            guard vertex.key == nil else {
+                self.init(of: Lineage(), for: id, in: solver)
+                return
+            }
+        }
         let descent = Descent(of: vertex, with: record.result, in: solver.live)
         let replaced = Set(descent.contradicts ? [] : descent.ancestors.map(\.id))
         self.init(of: record.lineage, for: id, in: solver, replacing: replaced)

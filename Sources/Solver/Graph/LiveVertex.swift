@@ -122,6 +122,14 @@ struct LiveVertex: Sendable {
         return fresh
     }
 
+    /// Withdraws a speculative demand, because a cache knows the vertex and may have the results of its consumers.
+    ///
+    /// The vertex is neither loaded nor run before one of those misses.
+    mutating func postponeSpeculation() {
+        guard isSpeculative else { return }
+        (isSpeculative, isResultWanted, isKeyWanted) = (false, false, true)
+    }
+
     var dependsOnContent: Bool {
         dependencies.contains { if case .content = $0 { true } else { false } }
     }

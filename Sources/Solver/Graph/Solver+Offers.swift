@@ -12,11 +12,8 @@ extension Solver {
     mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: OutsideOffer?, reads: Lineage) {
         guard var vertex = live[id], vertex.state == .lookingUp(key) else { return }
         guard !vertex.refusesOffers else { return lookedUp(id, key, nil) }
-        if vertex.isSpeculative {
-            // The cache may have the steps below it too: it is neither loaded nor run before one of those misses.
-            (vertex.isSpeculative, vertex.isResultWanted, vertex.isKeyWanted) = (false, false, true)
-            live[id] = vertex
-        }
+        vertex.postponeSpeculation()
+        live[id] = vertex
         guard !vertex.isResultWanted || vertex.mayHaveContentKey(in: live) else {
             guard let offer else { return lookedUp(id, key, nil) }
             effects.append(.weighed(id, offer))
@@ -168,10 +165,11 @@ extension Solver.View {
         return seen.compactMap { solver.live[$0] }.sorted { $0.serial < $1.serial }.map { Self($0, in: solver) }
     }
 
-    /// Whether a hit would spare other steps: the vertex is a target, or looks up its definition key and reads their files.
+    /// Whether a hit would spare other steps: the vertex is a target, starts a branch early, or looks up its definition key
+    /// and reads their files.
     package static func mightSpareSteps(_ id: VertexID, in solver: Solver) -> Bool {
         guard let vertex = solver.live[id], !vertex.isSource else { return false }
-        return vertex.isTarget
+        return vertex.isTarget || vertex.isSpeculative
             || vertex.key == nil
                 && zip(vertex.inputs, vertex.dependencies).contains {
                     $1 != .definition && solver.live[$0.vertex].map { !$0.isSource && $0.result == nil } == true

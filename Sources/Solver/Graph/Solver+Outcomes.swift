@@ -25,6 +25,7 @@ extension Solver {
             runs.note(in: &live)
             live[id]?.key = record.canonicalKey
             guard !record.isKeyOnly else {
+                live[id]?.postponeSpeculation()
                 live[id]?.state = .keyed
                 return wakeConsumers(of: id)
             }

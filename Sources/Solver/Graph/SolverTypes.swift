@@ -64,9 +64,9 @@ package struct FoundRecord: Hashable, Sendable {
         self.reads = reads
     }
 
-    /// A record without a result, for a step that a remote cache matched by its definition.
+    /// A record without a result, for a step that an imported result derives from.
     ///
-    /// Results loaded from that cache have keys that derive from this key; it lets later builds find them.
+    /// It lets later builds derive the key of the imported result, and keeps them from starting the step speculatively.
     package init(keyOnly key: CacheKey, lineage: Lineage) {
         self.init(canonicalKey: key, result: VertexResult(outputs: [nil], holders: [], lineage: lineage))
     }
