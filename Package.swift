@@ -135,7 +135,7 @@ let package = Package(
             ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
         target("HTTPServing", in: "Sources/System", ["CLinux", "CMicroHTTPD", "Tasks"]),
-        target("Registry", in: "Sources/Layers", ["HTTP", "OCI", logging]),
+        target("Registry", in: "Sources/Layers", ["HTTP", "OCI", "Ports", logging]),
         target(
             "Images", in: "Sources/Layers",
             [
@@ -146,7 +146,7 @@ let package = Package(
         target("CacheExchange", in: "Sources/Layers", ["HTTP", "Images", "OCI", "Ports", "Registry"]),
         target(
             "Git", in: "Sources/Layers",
-            ["ClusterModel", "Files", "OCI", "Ports", "Processes", "Signatures", "Snapshots", "Tasks"]),
+            ["ClusterModel", "Files", "HTTP", "OCI", "Ports", "Processes", "Signatures", "Snapshots", "Tasks"]),
         target(
             "Worker",
             [
@@ -193,7 +193,7 @@ let package = Package(
             [
                 "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
                 "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI",
-                "Peers", "Ports",
+                "HTTP", "Peers", "Ports",
                 "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
                 "Worker", logging, protobuf,
             ]),
@@ -220,7 +220,7 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "HTTPServing", "LivePage", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
+                "HTTP", "HTTPServing", "LivePage", "PeerRuntime", "Ports", "Telemetry", "TraceExport", "Watching",
                 "Provenance", "Registry", "Rootless", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
@@ -288,16 +288,16 @@ let package = Package(
         tests("RecordsTests", ["CacheMap", "ClusterModel", "OCI", "Records"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
         tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
-        tests("RegistryTests", ["OCI", "Registry", "RegistryFixtures", logging]),
+        tests("RegistryTests", ["HTTP", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
         tests(
             "ImagesTests",
             [
                 "Archive", "ClusterModel", "ContentStore", "Images", "OCI", "Ports", "Registry", "RegistryFixtures",
-                "Snapshots", logging,
+                "HTTP", "Snapshots", logging,
             ]),
         tests(
             "CacheExchangeTests",
-            ["CacheExchange", "Images", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
+            ["CacheExchange", "HTTP", "Images", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
         tests(
             "WorkerTests",
             ["ClusterModel", "Files", "LLB", "OCI", "Ports", "Processes", "Snapshots", "Transfer", "Worker"]),
@@ -306,7 +306,7 @@ let package = Package(
             [
                 "CacheExchange", "CacheMap", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
                 "Files", "Gossip", "History", "Home", "Images", "LLB", "OCI", "PeerRuntime", "Peers", "Ports",
-                "Provenance", "Records", "Registry", "RegistryFixtures", "Snapshots", "Sodium", "Solver",
+                "HTTP", "Provenance", "Records", "Registry", "RegistryFixtures", "Snapshots", "Sodium", "Solver",
                 "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests(
@@ -320,7 +320,7 @@ let package = Package(
             "PeerBuildTests",
             [
                 "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Provenance",
-                "Worker",
+                "HTTP", "Registry", "Worker",
                 protobuf, .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ]),
         tests(

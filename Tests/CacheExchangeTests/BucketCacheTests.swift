@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import OCI
 import Ports
 import RegistryFixtures
@@ -50,6 +51,25 @@ import Testing
         #expect(server.requests.contains { $0.target == "/b/manifests/main" })
         #expect(server.requests.contains { $0.target == "/b/blobs/sha256%3A" + Digest.of(ExchangedCache.low).hex })
         #expect(try await cache(server.host, ["name": "other"]).caches().isEmpty)
+        try await server.stop()
+    }
+
+    @Test func `the node's environment supplies only what the request leaves out`() async throws {
+        let server = try await Self.server()
+        let environment = [
+            "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "s", "AWS_BUCKET": "other", "AWS_REGION": "here",
+            "AWS_ENDPOINT_URL_S3": "http://" + server.host,
+        ]
+        func cache(_ more: [String: String]) throws -> BucketCache {
+            let attributes = CacheAttributes(values: ["bucket": "b", "use_path_style": "true"].merging(more) { $1 })
+            return BucketCache(try BucketPlace(attributes, environment: environment), environment: environment)
+        }
+        #expect(try await cache([:]).caches().isEmpty)
+        #expect(server.requests.last?.target == "/b/manifests/buildkit")
+        #expect(server.requests.last?.header("Authorization")?.contains("/here/s3/") == true)
+        await #expect(throws: CacheStoreError.self) {
+            try await cache(["access_key_id": "stranger", "secret_access_key": "s"]).caches()
+        }
         try await server.stop()
     }
 

@@ -81,7 +81,6 @@ import Testing
             ("gha", ["token": "t", "url": "https://old.example/"], "url_v2"),
             ("s3", [:], "bucket ($AWS_BUCKET) not set for s3 cache"),
             ("s3", ["bucket": "b"], "region ($AWS_REGION) not set for s3 cache"),
-            ("s3", ["bucket": "b", "region": "r"], "access_key_id"),
             ("azblob", [:], "azblob are not supported"),
             ("ftp", [:], "unknown cache exporter: \"ftp\""),
             ("registry", ["ref": "a/b", "mode": "most"], "use min or max"),
@@ -90,7 +89,7 @@ import Testing
                 "registry", ["ref": "a/b", "oci-mediatypes": "false", "image-manifest": "true"],
                 "OCI mediatypes are required"
             ),
-            ("registry", ["ref": "a/b", "compression": "lzma"], "use uncompressed, gzip or zstd"),
+            ("registry", ["ref": "a/b", "compression": "lzma"], "use uncompressed, gzip, estargz or zstd"),
         ] as [(String, [String: String], String)])
     func `a wrong export is refused in words that help`(
         _ type: String, _ attributes: [String: String], _ words: String

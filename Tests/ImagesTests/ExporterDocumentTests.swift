@@ -253,7 +253,7 @@ import Testing
         #expect(process.terminationStatus == 0)
     }
 
-    @Test(arguments: [("compression", "estargz"), ("compression-level", "99"), ("compression-level", "x")])
+    @Test(arguments: [("compression", "nydus"), ("compression-level", "99"), ("compression-level", "x")])
     func `a compression that does not exist is refused with what to write`(name: String, value: String) {
         #expect(throws: ExportError.self) { try LayerCompression(attributes: [name: value]) }
     }

@@ -9,21 +9,11 @@ import Testing
 
 /// Servers of downloads that are busy for a moment.
 @Suite struct HTTPRetryTests {
-    @Test func `a busy server is asked again when it says, or soon, and not for ever`() {
-        var retry = HTTPRetry()
-        #expect(retry.wait(after: 503, header: "7", now: 0) == .seconds(7))
-        #expect(retry.wait(after: 429, header: "Sun, 06 Nov 1994 08:49:37 GMT", now: 784_111_767) == .seconds(10))
-        #expect(retry.wait(after: 502, header: nil, now: 0) == .seconds(1))
-        #expect(retry.wait(after: 503, header: "0", now: 0) == nil)
-    }
-
-    @Test(arguments: [(200, nil), (404, "1"), (500, "1"), (503, "61"), (503, "-1")] as [(Int, String?)])
-    func `other answers count at once, as does a server that is busy for long`(status: Int, header: String?) {
-        var retry = HTTPRetry()
-        #expect(retry.wait(after: status, header: header, now: 0) == nil)
-    }
-
-    @Test func `a download comes with the second answer`() async throws {
+    @Test(arguments: [
+        LoopbackHTTPServer.Response(503, headers: [("Retry-After", "0")]), .init(500),
+        .init(200, body: Array("broken".utf8), cutAfter: 2),
+    ])
+    func `a download comes with the second answer`(first: LoopbackHTTPServer.Response) async throws {
         let asked = Mutex(0)
         let server = try await LoopbackHTTPServer.start { _ in
             let isFirst = asked.withLock { asked in
@@ -31,7 +21,7 @@ import Testing
                 return asked == 1
             }
             return isFirst
-                ? LoopbackHTTPServer.Response(503, headers: [("Retry-After", "0")])
+                ? first
                 : LoopbackHTTPServer.Response(200, body: Array("data".utf8))
         }
         try await ImageFixture.with { node in

@@ -63,7 +63,7 @@ import Testing
         }
     }
 
-    @Test(arguments: ["gzip", "zstd", "uncompressed"])
+    @Test(arguments: ["gzip", "estargz", "zstd", "uncompressed"])
     func `two nodes export the same digests`(compression: String) async throws {
         try await Self.withImage { registry, node, base, chain in
             let attributes = ["compression": compression, "name": "app"]

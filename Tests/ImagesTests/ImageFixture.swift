@@ -1,6 +1,7 @@
 import ClusterModel
 import ContentStore
 import Foundation
+import HTTP
 import Logging
 import OCI
 import Registry
@@ -25,7 +26,9 @@ final class ImageFixture: Sendable {
         snapshots = try SnapshotStore(root: directory + "/snapshots")
         loader = ImageLoader(
             content: content, snapshots: snapshots, index: try LayerBlobIndex(directory: directory + "/index"))
-        registry = RegistryClient(configuration: RegistryConfiguration(), logger: Logger(label: "test"))
+        var limits = HTTPLimits()
+        limits.retry = .seconds(1)
+        registry = RegistryClient(configuration: RegistryConfiguration(limits: limits), logger: Logger(label: "test"))
         source = ImageSource(registry: registry, loader: loader)
     }
 

@@ -57,25 +57,29 @@ import Testing
         }
     }
 
-    @Test func `an index in an index is refused, one with a manifest is read`() async throws {
+    @Test func `nested indexes are searched for the platform, to a bounded depth`() async throws {
         try await ImageFixture.with { node in
             var documents = Documents()
             let config = documents.add("{}")
             #expect(config.digest == Digest.of("{}".utf8))
             let manifest = documents.add(#"{"schemaVersion":2,"config":\#(Self.part),"layers":[]}"#)
-            let index = documents.add(Self.index(of: manifest))
-            let loaded = try await node.loader.load(index, for: .host, from: documents)
-            #expect(loaded.manifestDigest == manifest.digest)
-            let nested = documents.add(Self.index(of: index))
-            await #expect(throws: ImageError.self) {
-                _ = try await node.loader.load(nested, for: .host, from: documents)
+            func index(_ entries: [Descriptor]) throws -> Descriptor {
+                let json = try JSONEncoder().encode(ImageIndex(mediaType: MediaType.ociIndex, manifests: entries))
+                var descriptor = documents.add(String(decoding: json, as: UTF8.self))
+                descriptor.mediaType = MediaType.ociIndex
+                return descriptor
             }
+            var (own, foreign) = (manifest, config)
+            own.platform = .host
+            foreign.platform = Platform(os: "windows", architecture: "s390x")
+            var root = try index([index([foreign]), index([index([foreign, own])])])
+            let loaded = try await node.loader.load(root, for: .host, from: documents)
+            #expect(loaded.manifestDigest == manifest.digest)
+            for _ in 0..<40 { root = try index([root]) }
+            let error = await #expect(throws: ImageError.self) {
+                _ = try await node.loader.load(root, for: .host, from: documents)
+            }
+            #expect(error?.description.contains("nested too deeply") == true)
         }
-    }
-
-    private static func index(of part: Descriptor) -> String {
-        let platform = #"{"os":"\#(Platform.host.os)","architecture":"\#(Platform.host.architecture)"}"#
-        return #"{"schemaVersion":2,"manifests":[{"mediaType":"\#(part.mediaType)","size":\#(part.size),"#
-            + #""digest":"\#(part.digest)","platform":\#(platform)}]}"#
     }
 }

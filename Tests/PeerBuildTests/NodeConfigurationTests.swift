@@ -1,7 +1,9 @@
 internal import ArgumentParser
 internal import DiskAccount
 internal import Foundation
+internal import HTTP
 internal import OCI
+internal import Registry
 internal import Testing
 internal import Worker
 
@@ -15,6 +17,35 @@ internal import Worker
         } catch {
             return (error as? NodeConfigurationError)?.faults ?? ["\(error)"]
         }
+    }
+
+    @Test func `timeouts, DNS settings and client certificates are read, and bad values are reported`() throws {
+        func read(_ text: String) throws -> NodeConfiguration {
+            try ConfigurationFile.settings(in: text, path: "f").configuration(hostName: "h")
+        }
+        let good = try read(
+            """
+            http-client = { blob-timeout = "1h", response-timeout = 90, retry-timeout = "0s" }
+            dns = { nameservers = ["192.0.2.53", "fd00::53"], options = ["ndots:2"] }
+            [registry."localhost:5000"]
+            http = false
+            tlsconfigdir = ["/certs"]
+            [[registry."localhost:5000".keypair]]
+            key = "/k"
+            cert = "/c"
+            """)
+        let limits = good.httpLimits
+        #expect([limits.blob, limits.answer, limits.retry] == [.seconds(3600), .seconds(90), .zero])
+        #expect(good.dns.nameServers.count == 2 && good.dns.options == ["ndots:2"])
+        let host = try #require(good.registries["localhost:5000"]?.host)
+        #expect(host.http == false && host.tlsDirectories == ["/certs"])
+        #expect(host.keyPairs == [.init(key: "/k", certificate: "/c")])
+        let bad = """
+            http-client = { connect-timeout = 0, idle-timeout = "soon" }
+            dns = { nameservers = ["dns.example"] }
+            registry = { r = { keypair = [{ key = "/k" }] } }
+            """
+        #expect(Self.faults { _ = try read(bad) }.count == 4)
     }
 
     @Test func `step limits are read, and all bad values are reported`() throws {

@@ -2,6 +2,7 @@ import ClusterModel
 import ContentStore
 import Foundation
 import Gossip
+import HTTP
 import Images
 import Logging
 import OCI
@@ -143,7 +144,9 @@ private struct Bench: Sendable {
 
     static func with(_ body: @escaping @Sendable (Bench) async throws -> Void) async throws {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
-        let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
+        var limits = HTTPLimits()
+        limits.retry = .seconds(1)
+        let registry = RegistryClient(configuration: RegistryConfiguration(limits: limits), logger: logger)
         do {
             try await with(registry, logger, body)
         } catch {

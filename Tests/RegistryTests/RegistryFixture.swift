@@ -1,3 +1,4 @@
+import HTTP
 import Logging
 import OCI
 import Registry
@@ -7,14 +8,16 @@ import Testing
 /// A client with short waits, and what tests push.
 struct RegistryFixture {
     static func client(
-        _ hosts: [String: RegistryHostConfiguration] = [:], answerTimeout: Duration = .seconds(30)
+        _ hosts: [String: RegistryHostConfiguration] = [:], answerTimeout: Duration = .seconds(30),
+        blobTimeout: Duration = .zero
     ) -> RegistryClient {
-        var configuration = RegistryConfiguration(hosts: hosts)
-        configuration.retryDelay = .milliseconds(5)
-        configuration.connectTimeout = .seconds(5)
-        configuration.answerTimeout = answerTimeout
-        configuration.readTimeout = answerTimeout
-        configuration.noticeDelay = answerTimeout / 4
+        var limits = HTTPLimits(
+            connect: .seconds(5), answer: answerTimeout, silence: answerTimeout, notice: answerTimeout / 4)
+        limits.blob = blobTimeout
+        // Three retries.
+        limits.retryDelay = .milliseconds(5)
+        limits.retry = .milliseconds(35)
+        let configuration = RegistryConfiguration(hosts: hosts, limits: limits)
         return RegistryClient(configuration: configuration, logger: Logger(label: "test"))
     }
 

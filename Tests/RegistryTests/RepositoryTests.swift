@@ -96,6 +96,23 @@ import Testing
         }
     }
 
+    @Test(arguments: [true, nil] as [Bool?])
+    func `http with insecure, or insecure on loopback, works with and without TLS`(http: Bool?) async throws {
+        let files = try DockerRegistry.certificates()
+        defer { try? FileManager.default.removeItem(atPath: files) }
+        let pair = RegistryHostConfiguration.KeyPair(key: files + "/client.key", certificate: files + "/client.pem")
+        for tls in [files, nil] {
+            let registry = try await DockerRegistry.start(tls: tls)
+            defer { registry.stop() }
+            let client = RegistryFixture.client([registry.host: .init(http: http, insecure: true, keyPairs: [pair])])
+            defer { client.shutdown() }
+            let repository = client.repository(
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+            try await repository.upload(RegistryFixture.blob([1])) { BlobSource([1]) }
+            #expect(try await repository.readBlob(RegistryFixture.blob([1])) == [1])
+        }
+    }
+
     @Test func `mirrors are asked first and a mirror that lacks the image is passed over`() async throws {
         try await RegistryFixture.withRegistry { registry, plain in
             let bytes = Array("mirrored".utf8)
@@ -209,7 +226,17 @@ import Testing
         let pair = RegistryHostConfiguration.KeyPair(key: files + "/client.key", certificate: files + "/client.pem")
         let known = RegistryHostConfiguration(http: false, ca: [files + "/ca.pem"], keyPairs: [pair])
         let bytes = (0..<3_000_000).map { UInt8(truncatingIfNeeded: $0 >> 5) }
+        let others = try DockerRegistry.certificates()
+        defer { try? FileManager.default.removeItem(atPath: others) }
+        var several = known
+        several.keyPairs.insert(.init(key: others + "/client.key", certificate: others + "/client.pem"), at: 0)
+        var inDirectory = RegistryHostConfiguration(http: false)
+        inDirectory.tlsDirectories = [files]
+        for (old, new) in [("ca.pem", "ca.crt"), ("client.pem", "client.cert")] {
+            try FileManager.default.copyItem(atPath: files + "/" + old, toPath: files + "/" + new)
+        }
         for (settings, isRight) in [
+            (several, true), (inDirectory, true),
             (known, true), (RegistryHostConfiguration(http: false, keyPairs: [pair]), false),
             (RegistryHostConfiguration(http: false, ca: known.ca), false),
         ] {

@@ -58,6 +58,16 @@ internal import Worker
                 == "# by hand\nnameserver 10.112.0.3\nnameserver 192.0.2.53\nsearch corp.example\noptions edns0\n")
     }
 
+    @Test func `DNS settings replace only the parts of the machine's file that they name`() {
+        let file = ResolverFile("nameserver 192.0.2.1\nnameserver 192.0.2.2\ndomain home\noptions edns0\n")
+        var dns = DNSSettings()
+        dns.nameServers = ["127.0.0.53"]
+        dns.searchDomains = ["a.example", "b.example"]
+        #expect(
+            file.overridden(by: dns).replacingLocalServers { _ in "10.112.0.3" }
+                == "options edns0\nnameserver 10.112.0.3\nsearch a.example b.example\n")
+    }
+
     @Test func `A network in which something was sent is given to no other step`() {
         let silent = """
             Icmp: InMsgs OutMsgs

@@ -10,15 +10,18 @@ struct BucketCache: CacheReader, CacheWriter {
     private static let objectBytesMax: Int64 = 5 << 30
 
     private let place: BucketPlace
-    private let signature: AWSSignature
+    private let credentials: AWSCredentials
     private let requests: StoreRequests
 
-    init(_ place: BucketPlace) {
+    /// `environment` locates the node's own credentials.
+    init(
+        _ place: BucketPlace, limits: HTTPLimits = HTTPLimits(),
+        environment: [String: String] = ProcessInfo.processInfo.environment
+    ) {
         self.place = place
-        signature = AWSSignature(keys: place.keys, region: place.region)
+        credentials = AWSCredentials(given: place.keys, environment: environment, limits: limits)
         requests = StoreRequests(
-            place: "bucket \(place.bucket) at \(place.origin.host)", attemptsMax: place.attemptsMax,
-            patience: .seconds(120))
+            place: "bucket \(place.bucket) at \(place.origin.host)", limits: limits, attemptsMax: place.attemptsMax)
     }
 
     var name: String { requests.place }
@@ -45,7 +48,7 @@ struct BucketCache: CacheReader, CacheWriter {
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
         try await requests.download(size: descriptor.size, piece) { offset in
-            request("GET", key(of: descriptor), headers: offset > 0 ? ["range": "bytes=\(offset)-"] : [:])
+            try await request("GET", key(of: descriptor), headers: offset > 0 ? ["range": "bytes=\(offset)-"] : [:])
         }
     }
 
@@ -105,13 +108,14 @@ struct BucketCache: CacheReader, CacheWriter {
         digest: Digest = Digest.of([])
     ) async throws -> HTTPAnswer {
         // The signature has the time, and counts for a quarter of an hour.
-        try await requests.send { request(method, key, headers: headers, body: body, digest: digest) }
+        try await requests.send { try await request(method, key, headers: headers, body: body, digest: digest) }
     }
 
     private func request(
         _ method: String, _ key: String, headers: [String: String], body: HTTPBody? = nil,
         digest: Digest = Digest.of([])
-    ) -> HTTPRequest {
+    ) async throws -> HTTPRequest {
+        let signature = AWSSignature(keys: try await credentials.keys(), region: place.region)
         let origin = place.origin
         let path = origin.path + "/" + AWSSignature.escaped(key)
         var signed = headers
@@ -119,6 +123,7 @@ struct BucketCache: CacheReader, CacheWriter {
         let all = signature.headers(
             for: AWSSignature.Request(method: method, path: path, headers: signed, payload: digest, time: Self.now()))
         var request = HTTPRequest(method, url: origin.scheme + origin.host + path, body: body)
+        request.transfersBlob = method == "PUT"
         for (name, value) in all.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
         return request
     }

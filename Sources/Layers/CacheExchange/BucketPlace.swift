@@ -20,7 +20,9 @@ package struct BucketPlace: Sendable, Hashable {
     package var endpoint: String?
     /// The bucket stands in the path and not in the host.
     package var usesPathStyle: Bool
-    package var keys: Keys
+    /// Nil when the request has none: the node uses its own credentials.
+    package var keys: Keys?
+    /// Attempts of one request, within the retry timeout.
     package var attemptsMax: Int
 
     /// Who asks.
@@ -30,7 +32,13 @@ package struct BucketPlace: Sendable, Hashable {
         package var sessionToken: String?
     }
 
-    init(_ attributes: CacheAttributes) throws(CacheOptionError) {
+    /// The node's `environment` supplies a bucket, a region and an endpoint that the attributes leave out.
+    init(_ attributes: CacheAttributes, environment: [String: String] = [:]) throws(CacheOptionError) {
+        let defaults = [
+            "bucket": environment["AWS_BUCKET"], "region": environment["AWS_REGION"],
+            "endpoint_url": environment["AWS_ENDPOINT_URL_S3"] ?? environment["AWS_ENDPOINT_URL"],
+        ]
+        let attributes = CacheAttributes(values: defaults.compactMapValues(\.self).merging(attributes.values) { $1 })
         bucket = try attributes.required(
             "bucket", "bucket ($AWS_BUCKET) not set for s3 cache", remedy: "add bucket=NAME")
         region = try attributes.required(
@@ -42,12 +50,12 @@ package struct BucketPlace: Sendable, Hashable {
             .map(String.init)
         refresh = try attributes.duration("touch_refresh") ?? .seconds(24 * 3600)
         usesPathStyle = try attributes.flag("use_path_style") ?? false
-        keys = Keys(
-            id: try attributes.required("access_key_id", Self.noKeys, remedy: Self.keysRemedy),
-            secret: try attributes.required("secret_access_key", Self.noKeys, remedy: Self.keysRemedy),
-            sessionToken: attributes["session_token"].flatMap { $0.isEmpty ? nil : $0 })
+        let token = attributes["session_token"].flatMap { $0.isEmpty ? nil : $0 }
+        if let id = attributes["access_key_id"], let secret = attributes["secret_access_key"], id != "", secret != "" {
+            keys = Keys(id: id, secret: secret, sessionToken: token)
+        }
         _ = try attributes.positive("upload_parallelism")
-        attemptsMax = try attributes.positive("retry_max_attempts") ?? 3
+        attemptsMax = try attributes.positive("retry_max_attempts") ?? .max
         if let mode = attributes["retry_mode"], !["standard", "adaptive"].contains(mode) {
             throw .value(
                 name: "retry_mode", value: mode, remedy: "retry_mode must be \"standard\" or \"adaptive\"")
@@ -60,10 +68,6 @@ package struct BucketPlace: Sendable, Hashable {
         }
         self.endpoint = endpoint
     }
-
-    private static let noKeys = "no keys for the s3 cache"
-    private static let keysRemedy =
-        "add access_key_id and secret_access_key, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY where buildx runs"
 
     /// Scheme, host and, if it stands there, the path of the bucket.
     package var origin: (scheme: String, host: String, path: String) {

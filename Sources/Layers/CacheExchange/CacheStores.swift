@@ -37,8 +37,8 @@ package struct CacheStores: Sendable {
                 return Descriptor(mediaType: MediaType.ociIndex, digest: manifest, size: size)
             }
         case .inline: throw CacheOptionError.unknownType("inline", isExport: false)
-        case .github(let place): return try GitHubCache(place)
-        case .bucket(let place): return BucketCache(place)
+        case .github(let place): return try GitHubCache(place, limits: registry.limits)
+        case .bucket(let place): return BucketCache(place, limits: registry.limits)
         }
     }
 
@@ -49,8 +49,8 @@ package struct CacheStores: Sendable {
             RegistryCacheWriter(repository: repository(reference, isInsecure), layout: target.layout)
         case .directory(let path, _): DirectoryCacheWriter(store: try directory(path), layout: target.layout)
         case .inline: nil
-        case .github(let place): try GitHubCache(place)
-        case .bucket(let place): BucketCache(place)
+        case .github(let place): try GitHubCache(place, limits: registry.limits)
+        case .bucket(let place): BucketCache(place, limits: registry.limits)
         }
     }
 

@@ -1,3 +1,4 @@
+internal import Foundation
 package import Images
 package import OCI
 package import Ports
@@ -73,7 +74,7 @@ package struct CacheTarget: Sendable, Hashable {
         case "local": place = try Self.directory(attributes, isExport: isExport)
         case "inline": place = .inline
         case "gha": place = .github(try GitHubPlace(attributes))
-        case "s3": place = .bucket(try BucketPlace(attributes))
+        case "s3": place = .bucket(try BucketPlace(attributes, environment: ProcessInfo.processInfo.environment))
         case "azblob":
             throw CacheOptionError.unsupported(
                 "caches of type azblob are not supported; use registry, local, gha or s3")

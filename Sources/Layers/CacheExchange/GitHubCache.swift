@@ -13,9 +13,9 @@ struct GitHubCache: CacheReader, CacheWriter {
     private let service: GitHubService
     private let token: GitHubToken
 
-    init(_ place: GitHubPlace) throws {
+    init(_ place: GitHubPlace, limits: HTTPLimits = HTTPLimits()) throws {
         token = try GitHubToken(place.token)
-        service = GitHubService(place)
+        service = GitHubService(place, limits: limits)
     }
 
     var name: String { service.requests.place }

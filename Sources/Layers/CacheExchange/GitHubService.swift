@@ -14,16 +14,17 @@ struct GitHubService: Sendable {
 
     /// Separates these entries from those of other programs (github.com/tonistiigi/go-actions-cache, `version`).
     private static let version = Digest.of("|go-actionscache-1.0".utf8).hex
-    private static let triesMax = 100
 
     let place: GitHubPlace
     let requests: StoreRequests
     /// What an upload's parts have at most, as each is sent again when it fails.
     var partBytes: Int64 = 64 << 20
 
-    init(_ place: GitHubPlace) {
+    init(_ place: GitHubPlace, limits: HTTPLimits = HTTPLimits()) {
         self.place = place
-        requests = StoreRequests(place: "GitHub's cache service", attemptsMax: Self.triesMax, patience: place.timeout)
+        var limits = limits
+        limits.retry = place.timeout
+        requests = StoreRequests(place: "GitHub's cache service", limits: limits)
     }
 
     private struct Answer: Decodable {
@@ -120,6 +121,7 @@ struct GitHubService: Sendable {
     private func put(_ url: String, _ body: HTTPBody, isBlob: Bool) async throws {
         let answer = try await requests.send {
             var request = HTTPRequest("PUT", url: url, body: body)
+            request.transfersBlob = true
             if isBlob { request.set("x-ms-blob-type", "BlockBlob") }
             return request
         }

@@ -5,39 +5,24 @@ internal import HTTP
 struct StoreRequests: Sendable {
     /// Largest answer that is no blob.
     static let documentBytesMax = 1 << 20
-    private static let firstDelay: Duration = .milliseconds(200)
-    private static let delayMax: Duration = .seconds(10)
     private static let wordsMax = 500
 
-    let client = HTTPClient()
     /// For messages.
     let place: String
-    /// Tries of one request; at least 1.
-    let attemptsMax: Int
-    /// Time from the first try after which there is no further one.
-    let patience: Duration
+    private let client: HTTPClient
+    private let backoff: Backoff
+
+    /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retry`.
+    init(place: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
+        self.place = place
+        client = HTTPClient(limits: limits, environment: environment)
+        backoff = Backoff(limits, attemptsMax: attemptsMax)
+    }
 
     /// Sends what `make` makes, anew for each try, until the service answers something other than "later".
-    func send(_ make: @Sendable () throws -> HTTPRequest) async throws -> HTTPAnswer {
-        let deadline = ContinuousClock.now + patience
-        var delay = Self.firstDelay
-        for _ in 1..<max(attemptsMax, 1) {
-            var wait = delay
-            do {
-                let answer = try await client.send(try make())
-                guard answer.status == 429 || answer.status >= 500 else { return answer }
-                wait = answer.header("Retry-After").flatMap { Int($0) }.map { .seconds(max($0, 0)) } ?? delay
-                guard ContinuousClock.now + wait < deadline else { return answer }
-            } catch let failure as HTTPFailure {
-                guard failure.kind != .tls, failure.kind != .request, ContinuousClock.now + wait < deadline else {
-                    throw CacheStoreError.unreachable(failure.description, place: place)
-                }
-            }
-            try await Task.sleep(for: wait)
-            delay = min(delay * 2, Self.delayMax)
-        }
+    func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPAnswer {
         do {
-            return try await client.send(try make())
+            return try await client.send(retrying: backoff, make)
         } catch let failure as HTTPFailure {
             throw CacheStoreError.unreachable(failure.description, place: place)
         }
@@ -79,7 +64,8 @@ struct StoreRequests: Sendable {
         return body.trimmingCharacters(in: .whitespacesAndNewlines)
     }
 
-    private static func element(_ name: String, in body: String) -> String? {
+    /// The text of the first XML element of that name.
+    static func element(_ name: String, in body: String) -> String? {
         guard let start = body.firstRange(of: "<\(name)>"),
             let end = body[start.upperBound...].firstRange(of: "</\(name)>")
         else { return nil }
@@ -96,10 +82,14 @@ struct StoreRequests: Sendable {
         _ make: @Sendable (_ offset: Int64) async throws -> HTTPRequest
     ) async throws {
         var offset: Int64 = 0
-        var failures = 0
+        var resumes = backoff
         while offset < size {
-            let request = try await make(offset)
-            let answer = try await send { request }
+            let start = offset
+            let answer = try await send {
+                var request = try await make(start)
+                request.transfersBlob = true
+                return request
+            }
             // A server may ignore the range.
             var skip: Int64
             switch answer.status {
@@ -120,8 +110,8 @@ struct StoreRequests: Sendable {
                     offset += Int64(rest.count)
                 }
             } catch let failure as HTTPFailure {
-                failures += 1
-                guard failures < attemptsMax else {
+                if offset > start { resumes = backoff }
+                guard try await resumes.wait(after: failure.retryReason) else {
                     throw CacheStoreError.unreachable(failure.description, place: place)
                 }
                 continue

@@ -1,6 +1,7 @@
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import HTTP
 internal import Ports
 internal import Processes
 internal import Tasks
@@ -16,7 +17,7 @@ struct GitProgram: Sendable {
     /// Other variables of the node that git needs for its way to the network.
     private static let passedOn = [
         "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "no_proxy", "all_proxy",
-        "GIT_SSL_CAINFO", "SSL_CERT_FILE", "SSL_CERT_DIR",
+        "GIT_SSL_CAINFO", "GIT_SSL_CAPATH", "SSL_CERT_FILE", "SSL_CERT_DIR",
     ]
     /// What a repository could otherwise decide, and bounds for servers that hang.
     private static let settings = [
@@ -97,7 +98,7 @@ struct GitProgram: Sendable {
         let program = WatchedProgram(
             // Files of a tree have the same modes on every node.
             command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
-            environment: allVariables, directory: directory, limits: work.limits)
+            environment: variables(for: work.remote), directory: directory, limits: work.limits)
         let cancellation = try CancellationSignal()
         let (end, output, words) = try await withTaskCancellationHandler {
             try await BlockingThread.run { [heard] in
@@ -130,14 +131,29 @@ struct GitProgram: Sendable {
         }
     }
 
-    private var allVariables: [String] {
-        let given = ProcessInfo.processInfo.environment
+    /// The node's proxy and certificate settings, with `SSL_CERT_*` and Go's forms of `NO_PROXY` translated for git.
+    static func networkVariables(for remote: GitRemote, in environment: [String: String]) -> [String: String] {
+        var variables = environment.filter { passedOn.contains($0.key) && !$0.value.isEmpty }
+        let directory = variables["SSL_CERT_DIR"]?.split(separator: ":").first.map(String.init)
+        let fallbacks = ["GIT_SSL_CAINFO": variables["SSL_CERT_FILE"], "GIT_SSL_CAPATH": directory]
+        variables.merge(fallbacks.compactMapValues(\.self)) { own, _ in own }
+        if remote.isHTTP, let address = HTTPAddress(remote.url),
+            ProxySettings(environment: environment).excludes(address)
+        {
+            let others = variables["no_proxy"] ?? variables["NO_PROXY"]
+            let host = address.host.filter { $0 != "[" && $0 != "]" }
+            variables["no_proxy"] = others == "*" ? "*" : host + (others.map { "," + $0 } ?? "")
+        }
+        return variables
+    }
+
+    private func variables(for remote: GitRemote) -> [String] {
         var variables = [
             "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/nonexistent",
             "GIT_CONFIG_NOSYSTEM=1", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_ATTR_NOSYSTEM=1", "GIT_TERMINAL_PROMPT=0",
             "GIT_ASKPASS=/bin/false", "GIT_NO_REPLACE_OBJECTS=1", "GIT_ALLOW_PROTOCOL=" + protocols,
         ]
-        variables += Self.passedOn.compactMap { name in given[name].map { "\(name)=\($0)" } }
+        variables += Self.networkVariables(for: remote, in: ProcessInfo.processInfo.environment).map { "\($0)=\($1)" }
         let all = Self.settings + settings
         variables.append("GIT_CONFIG_COUNT=\(all.count)")
         for (index, setting) in all.enumerated() {

@@ -1,5 +1,6 @@
 internal import FoundationEssentials
 package import OCI
+internal import Registry
 
 /// One platform's image as it lies in a registry, an archive or a layout, with the provenance that belongs to it.
 package struct StoredImage: Sendable {
@@ -25,7 +26,10 @@ package struct StoredImage: Sendable {
         let root = try await store.document(store.root)
         let entry: Digest
         var statements: Digest?
-        if let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(root)) {
+        if let outer = try? JSONDecoder().decode(ImageIndex.self, from: Data(root)) {
+            let index = try await outer.flattened(for: wanted ?? .host) {
+                try Self.decode(await store.document($0.digest), $0.digest, "an index")
+            }
             let images = index.manifests.filter { $0.annotations?[Self.referenceKey] == nil }
             let image = try Self.choose(among: images, for: wanted)
             entry = image.digest

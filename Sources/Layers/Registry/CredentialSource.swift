@@ -1,3 +1,5 @@
+package import Ports
+
 /// User name and password for a registry, or an identity token.
 package struct RegistryLogin: Sendable, Hashable {
     /// Empty when `secret` is an identity (refresh) token.
@@ -14,12 +16,17 @@ package struct RegistryLogin: Sendable, Hashable {
 package protocol CredentialSource: Sendable {
     /// The login for a registry host such as `registry-1.docker.io` or `localhost:5000`; nil is anonymous.
     func login(forHost host: String) async throws -> RegistryLogin?
+    /// A token that the client has configured or fetches itself; nil when it provides none.
+    func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
     /// The client's session that the logins are of; what a registry says counts until its end.
     var session: (any AnyObject & Sendable)? { get }
 }
 
 extension CredentialSource {
     package var session: (any AnyObject & Sendable)? { nil }
+
+    /// Provides no tokens.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
 }
 
 /// Knows no logins: anonymous access everywhere.
@@ -31,8 +38,18 @@ package struct AnonymousAccess: CredentialSource {
 /// Logins from a closure.
 package struct ClosureCredentials: CredentialSource {
     private let ask: @Sendable (_ host: String) async throws -> RegistryLogin?
+    private let askToken: @Sendable (RegistryTokenRequest) async throws -> RegistryToken?
 
-    package init(_ ask: @escaping @Sendable (_ host: String) async throws -> RegistryLogin?) { self.ask = ask }
+    package init(
+        _ ask: @escaping @Sendable (_ host: String) async throws -> RegistryLogin?,
+        token: @escaping @Sendable (RegistryTokenRequest) async throws -> RegistryToken? = { _ in nil }
+    ) {
+        self.ask = ask
+        askToken = token
+    }
 
     package func login(forHost host: String) async throws -> RegistryLogin? { try await ask(host) }
+
+    /// Calls the second closure.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { try await askToken(request) }
 }

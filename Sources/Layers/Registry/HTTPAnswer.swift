@@ -32,9 +32,6 @@ extension HTTPAnswer {
         return bytes
     }
 
-    /// Reads the body away, so that its connection can be used again.
-    func discard() async { _ = try? await bytes(upTo: Self.errorBytesMax) }
-
     /// The error that a status other than success means, with the registry's own words.
     func error(subject: String, host: String) async -> RegistryError {
         let kind: RegistryError.Kind =
@@ -44,7 +41,9 @@ extension HTTPAnswer {
             case 404: .notFound
             default: .refused
             }
-        return RegistryError(kind, subject: subject, host: host, status: status, detail: await words() ?? reason)
+        var error = RegistryError(kind, subject: subject, host: host, status: status, detail: await words() ?? reason)
+        error.cause = retryReason
+        return error
     }
 
     private func words() async -> String? {

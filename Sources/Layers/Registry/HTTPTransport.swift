@@ -1,22 +1,19 @@
 internal import Foundation
 internal import HTTP
+internal import Synchronization
 
-/// Sends requests to registries and turns what breaks on the way into `RegistryError`.
-struct HTTPTransport: Sendable {
-    private static let redirectsMax = 5
-
+/// Sends the requests of one repository access, and turns connection failures into `RegistryError`.
+final class HTTPTransport: Sendable {
     private let client: HTTPClient
     /// Told when a registry or token server keeps a request waiting.
-    var waiting: HTTPRequest.Notice?
+    let waiting: HTTPRequest.Notice?
+    /// By host: the index of the variant that last got a response.
+    private let preferredVariants = Mutex<[String: Int]>([:])
 
-    init(configuration: RegistryConfiguration) {
-        client = HTTPClient(
-            limits: HTTPLimits(
-                connect: configuration.connectTimeout, answer: configuration.answerTimeout,
-                silence: configuration.readTimeout, notice: configuration.noticeDelay, redirectsMax: Self.redirectsMax))
+    init(client: HTTPClient, waiting: HTTPRequest.Notice?) {
+        self.client = client
+        self.waiting = waiting
     }
-
-    func shutdown() { client.shutdown() }
 
     /// Sends one request, with the endpoint's TLS settings; `host` is for messages.
     func exchange(
@@ -24,13 +21,26 @@ struct HTTPTransport: Sendable {
     ) async throws -> HTTPAnswer {
         var request = request
         request.set("User-Agent", "peerbuild")
-        request.trust = try Self.trust(for: endpoint, subject: subject)
         request.waiting = waiting
-        do {
-            return try await client.send(request)
-        } catch {
-            throw Self.mapped(error, subject: subject, host: host)
+        let variants = try Self.variants(of: request, for: endpoint, subject: subject)
+        let preferred = preferredVariants.withLock { $0[host] }
+        var failures: [HTTPFailure] = []
+        for index in variants.indices.filter({ $0 == preferred }) + variants.indices.filter({ $0 != preferred }) {
+            let isFallback = variants[index].url != request.url
+            // A connection that broke after the handshake shows that the server has TLS.
+            if isFallback, failures.contains(where: { $0.kind == .broken }) { break }
+            do {
+                let answer = try await client.send(variants[index])
+                // A TLS port answers plain HTTP with 400.
+                if isFallback, answer.status == 400, !failures.isEmpty { break }
+                if variants.count > 1 { preferredVariants.withLock { $0[host] = index } }
+                return answer
+            } catch let failure as HTTPFailure {
+                failures.append(failure)
+                if failure.kind == .silent || failure.kind == .request { break }
+            }
         }
+        throw Self.mapped(failures.first { $0.retryReason != nil } ?? failures[0], subject: subject, host: host)
     }
 
     /// `error` as an error of a registry; cancellation stays what it is.
@@ -43,23 +53,55 @@ struct HTTPTransport: Sendable {
             case .tls: .tls
             case .request: .invalid
             }
-        return RegistryError(kind, subject: subject, host: host, detail: failure.description)
+        var mapped = RegistryError(kind, subject: subject, host: host, detail: failure.description)
+        mapped.cause = failure.retryReason
+        return mapped
     }
 
-    private static func trust(for endpoint: RegistryEndpoint, subject: String) throws -> HTTPTrust {
-        let settings = endpoint.settings
-        var trust = HTTPTrust()
-        guard !endpoint.isPlainHTTP else { return trust }
-        trust.isInsecure = settings.insecure
-        trust.certificate = settings.keyPairs.first?.certificate
-        trust.key = settings.keyPairs.first?.key
+    /// The request with each client certificate in turn, then over plain HTTP if the endpoint allows that.
+    ///
+    /// The files are read for each request, so renewed certificates need no restart.
+    private static func variants(
+        of request: HTTPRequest, for endpoint: RegistryEndpoint, subject: String
+    ) throws -> [HTTPRequest] {
+        guard !request.url.hasPrefix("http://") else { return [request] }
+        let settings = endpoint.settings.includingDirectories
+        var secure = request
+        secure.trust.isInsecure = settings.insecure
         for path in settings.ca {
             guard let file = FileManager.default.contents(atPath: path) else {
                 throw RegistryError(
                     .tls, subject: subject, host: endpoint.host, detail: "cannot read its ca file \(path)")
             }
-            trust.authorities += [UInt8](file) + [UInt8(ascii: "\n")]
+            secure.trust.authorities += [UInt8](file) + [UInt8(ascii: "\n")]
         }
-        return trust
+        var variants = settings.keyPairs.map { pair in
+            var variant = secure
+            (variant.trust.certificate, variant.trust.key) = (pair.certificate, pair.key)
+            return variant
+        }
+        if variants.isEmpty { variants = [secure] }
+        if endpoint.scheme == .httpsOrHTTP, request.url.hasPrefix(endpoint.origin + "/") {
+            secure.url = "http" + request.url.dropFirst("https".count)
+            variants.append(secure)
+        }
+        return variants
+    }
+}
+
+extension RegistryHostConfiguration {
+    /// The settings with the files that `tlsDirectories` contain now.
+    fileprivate var includingDirectories: RegistryHostConfiguration {
+        var settings = self
+        for directory in tlsDirectories {
+            for name in ((try? FileManager.default.contentsOfDirectory(atPath: directory)) ?? []).sorted() {
+                let path = directory + "/" + name
+                if name.hasSuffix(".crt") { settings.ca.append(path) }
+                if name.hasSuffix(".cert") {
+                    settings.keyPairs.append(KeyPair(key: path.dropLast("cert".count) + "key", certificate: path))
+                }
+            }
+        }
+        return settings
     }
 }

@@ -1,4 +1,5 @@
 package import OCI
+package import Ports
 internal import Synchronization
 
 /// Tells whether two logins are the same, without keeping either.
@@ -31,5 +32,13 @@ package final class NotedCredentials: CredentialSource {
         let login = try await base.login(forHost: host)
         if let login, !login.secret.isEmpty { given.withLock { _ = $0.insert(LoginMark(login, host: host)) } }
         return login
+    }
+
+    /// Notes a token like a login: what a registry returns for it is not public.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard let token = try await base.token(for: request) else { return nil }
+        let mark = LoginMark(RegistryLogin(username: "", secret: token.text), host: request.host)
+        given.withLock { _ = $0.insert(mark) }
+        return token
     }
 }

@@ -1,10 +1,17 @@
 /// Where a repository is reached: one base address, of the registry itself or of a mirror.
 struct RegistryEndpoint: Sendable, Hashable {
+    enum Scheme {
+        case https
+        case http
+        /// TLS without verification, or plain HTTP if the host has no TLS (`http` together with `insecure`).
+        case httpsOrHTTP
+    }
+
     /// Host and port that connections go to.
     var host: String
     /// Path of a mirror between `/v2/` and the repository; empty or `a/b`.
     var pathPrefix: String
-    var isPlainHTTP: Bool
+    var scheme: Scheme
     /// The host whose content a mirror is asked for; nil for the registry itself.
     var mirrors: String?
     var settings: RegistryHostConfiguration
@@ -13,7 +20,20 @@ struct RegistryEndpoint: Sendable, Hashable {
     private static let hubHost = "registry-1.docker.io"
 
     /// Scheme, host and port.
-    var origin: String { (isPlainHTTP ? "http://" : "https://") + host }
+    var origin: String { (scheme == .http ? "http://" : "https://") + host }
+
+    /// Whether credentials may go to `url`: without TLS only on loopback, or if this endpoint is not secure anyway.
+    func maySendCredentials(to url: String) -> Bool {
+        url.hasPrefix("https://") || scheme != .https || settings.insecure || RegistryClient.isLoopback(url)
+    }
+
+    /// The endpoint of a host that a redirect or an upload location names; without settings of its own it inherits these.
+    func redirected(to other: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
+        guard other != host.lowercased() else { return self }
+        guard configuration.hosts[other] == nil else { return .registry(other, in: configuration) }
+        return RegistryEndpoint(
+            host: other, pathPrefix: "", scheme: scheme == .https ? .https : .http, mirrors: nil, settings: settings)
+    }
 
     /// The address of `path` (such as `manifests/latest`) of a repository.
     func url(repository: String, path: String) -> String {
@@ -30,9 +50,10 @@ struct RegistryEndpoint: Sendable, Hashable {
     /// The registry that `host` of a reference means.
     static func registry(_ host: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
         let settings = configuration.hosts[host] ?? RegistryHostConfiguration()
+        let allowsHTTP = settings.http ?? isLoopback(host)
         return RegistryEndpoint(
             host: host == "docker.io" ? hubHost : host, pathPrefix: "",
-            isPlainHTTP: settings.http ?? isLoopback(host), mirrors: nil, settings: settings)
+            scheme: !allowsHTTP ? .https : settings.insecure ? .httpsOrHTTP : .http, mirrors: nil, settings: settings)
     }
 
     /// The endpoints to pull from, in order: mirrors, then the registry itself.
@@ -45,12 +66,12 @@ struct RegistryEndpoint: Sendable, Hashable {
         _ text: String, of host: String, in configuration: RegistryConfiguration
     ) -> RegistryEndpoint {
         var rest = Substring(text)
-        var isPlainHTTP: Bool?
+        var scheme: Scheme?
         if rest.hasPrefix("http://") {
-            isPlainHTTP = true
+            scheme = .http
             rest = rest.dropFirst("http://".count)
         } else if rest.hasPrefix("https://") {
-            isPlainHTTP = false
+            scheme = .https
             rest = rest.dropFirst("https://".count)
         }
         let slash = rest.firstIndex(of: "/") ?? rest.endIndex
@@ -58,7 +79,7 @@ struct RegistryEndpoint: Sendable, Hashable {
         let path = rest[slash...].split(separator: "/").joined(separator: "/")
         var endpoint = Self.registry(mirrorHost, in: configuration)
         endpoint.pathPrefix = path
-        endpoint.isPlainHTTP = isPlainHTTP ?? endpoint.isPlainHTTP
+        endpoint.scheme = scheme ?? endpoint.scheme
         endpoint.mirrors = host
         return endpoint
     }

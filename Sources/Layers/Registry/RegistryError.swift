@@ -1,3 +1,5 @@
+internal import HTTP
+
 /// Why a registry did not do what was asked, in one line with the way out.
 package struct RegistryError: Error, Sendable, CustomStringConvertible {
     /// What went wrong, as far as callers decide by it.
@@ -31,6 +33,8 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     package var detail: String
     /// Why mirrors that were asked before did not do it either, each with its host.
     package var mirrorFaults: [String] = []
+    /// Why the request may succeed later; nil when it would fail again.
+    var cause: RetryReason?
 
     package init(_ kind: Kind, subject: String, host: String, status: Int? = nil, detail: String = "") {
         self.kind = kind
@@ -65,10 +69,12 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         case .unreachable:
             "cannot reach \(host): \(detail); check the host name, the port and that the registry runs"
         case .silent:
-            "\(host) does not answer: \(detail); check the registry, or name a mirror of it"
+            "\(host) does not answer: \(detail); check the registry, name a mirror of it, "
+                + "or raise the timeouts under [http-client]"
         case .tls:
             "no TLS connection to \(host): \(detail); for a registry without TLS set http = true, for one "
-                + "with a private certificate set ca or insecure = true under [registry.\"\(host)\"]"
+                + "with a private certificate set ca or insecure = true under [registry.\"\(host)\"], "
+                + "and keypair if it requires a client certificate"
         case .invalid: "\(host) sent a wrong answer: \(detail)"
         case .refused: "\(host) failed (\(answer))"
         case .noPlatform: "\(detail)"

@@ -27,7 +27,7 @@ extension Repository {
     ) async throws {
         let transfer = BlobTransfer(descriptor: descriptor, piece: piece)
         do {
-            try await pulling { [self] endpoint in
+            try await pulling(progress: { await transfer.received }) { [self] endpoint in
                 try await download(descriptor, from: endpoint, into: transfer)
             }
         } catch let error as RegistryError where error.kind == .notFound && descriptor.urls?.isEmpty == false {
@@ -46,16 +46,17 @@ extension Repository {
         var failure = error
         let urls = (descriptor.urls ?? []).prefix(Self.urlsMax)
         for url in urls {
-            guard let host = RegistryEndpoint.hostOf(url: url) else { continue }
+            guard url.hasPrefix("http"), let host = HTTPAddress(url)?.authority else { continue }
             let endpoint = RegistryEndpoint(
-                host: host, pathPrefix: "", isPlainHTTP: url.hasPrefix("http://"), mirrors: nil,
+                host: host, pathPrefix: "", scheme: url.hasPrefix("http://") ? .http : .https, mirrors: nil,
                 settings: RegistryHostConfiguration())
             do {
-                return try await retrying { [self] in
+                return try await retrying(progress: { await transfer.received }) { [self] in
                     let source = BlobTransfer.Source(url: url, host: host, isLast: url == urls.last)
                     try await receive(descriptor, into: transfer, from: source) { subject, headers in
                         var request = HTTPRequest(url: url)
                         request.headers = headers
+                        request.transfersBlob = true
                         return try await transport.exchange(request, endpoint: endpoint, host: host, subject: subject)
                     }
                 }
@@ -73,9 +74,20 @@ extension Repository {
         let source = BlobTransfer.Source(
             url: endpoint.url(repository: reference.repository, path: path), host: endpoint.host,
             isLast: endpoint.mirrors == nil)
-        try await receive(descriptor, into: transfer, from: source) { [self] subject, headers in
-            try await send(
-                "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject, headers: headers)
+        func get(waitsLong: Bool) async throws {
+            try await receive(descriptor, into: transfer, from: source) { subject, headers in
+                try await send(
+                    "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject, headers: headers,
+                    transfersBlob: waitsLong)
+            }
+        }
+        do {
+            try await get(waitsLong: source.isLast)
+        } catch let error as RegistryError where error.kind == .silent && !source.isLast {
+            // A mirror gets the long timeout only if it responds at all: then it is still fetching the blob.
+            let ping = HTTPRequest(url: endpoint.origin + "/v2/")
+            _ = try await transport.exchange(ping, endpoint: endpoint, host: endpoint.host, subject: error.subject)
+            try await get(waitsLong: true)
         }
     }
 
@@ -193,9 +205,8 @@ private actor BlobTransfer {
 
     func finish(subject: String, _ source: Source) throws {
         guard received == descriptor.size else {
-            throw RegistryError(
-                .unreachable, subject: subject, host: source.host,
-                detail: "the blob ended after \(received) of \(descriptor.size) bytes")
+            let failure = HTTPFailure(.broken, "the blob ended after \(received) of \(descriptor.size) bytes")
+            throw HTTPTransport.mapped(failure, subject: subject, host: source.host)
         }
         let actual = hasher.finish()
         guard actual == descriptor.digest else {

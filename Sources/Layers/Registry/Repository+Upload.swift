@@ -21,41 +21,60 @@ extension Repository {
         from source: @escaping @Sendable () async throws -> BlobSource
     ) async throws -> UploadOutcome {
         let subject = reference.name + "@" + descriptor.digest.description
-        let endpoint = await reachable(pushEndpoint)
         return try await retrying { [self] in
-            if try await has(descriptor.digest, at: endpoint, subject: subject) { return .alreadyThere }
-            for other in mountSources where other != reference.repository {
-                let scopes = pushScopes + ["repository:\(other):pull"]
-                let query = "?mount=" + descriptor.digest.description + "&from=" + URLText.queryEscaped(other)
-                let answer = try await send(
-                    "POST", "blobs/uploads/" + query, endpoint: endpoint, scopes: scopes, subject: subject)
-                await answer.discard()
-                if answer.status == 201 { return .mounted }
-                if answer.status == 202, let location = answer.header("Location") {
-                    try await put(
-                        descriptor, source(), at: location, endpoint: endpoint, subject: subject, progress: progress)
-                    return .uploaded
-                }
+            if try await unlessDenied({ try await has(descriptor.digest, subject: subject) }) == true {
+                return .alreadyThere
             }
-            let answer = try await send(
-                "POST", "blobs/uploads/", endpoint: endpoint, scopes: pushScopes, subject: subject)
-            guard answer.status == 202, let location = answer.header("Location") else {
-                throw await answer.error(subject: subject, host: endpoint.host)
+            var started: HTTPAnswer?
+            for other in mountSources where other != reference.repository && started == nil {
+                let query = "?mount=" + descriptor.digest.description + "&from=" + URLText.queryEscaped(other)
+                let answer = try await unlessDenied {
+                    try await startUpload(query, scopes: pushScopes + ["repository:\(other):pull"], subject: subject)
+                }
+                if answer?.status == 201 { return .mounted }
+                if answer?.status == 202, answer?.header("Location") != nil { started = answer }
+            }
+            let answer =
+                if let started { started } else { try await startUpload("", scopes: pushScopes, subject: subject) }
+            if answer.status == 201 { return .alreadyThere }
+            guard (200..<300).contains(answer.status), let location = answer.header("Location") else {
+                throw await answer.error(subject: subject, host: pushEndpoint.host)
             }
             await answer.discard()
-            try await put(descriptor, source(), at: location, endpoint: endpoint, subject: subject, progress: progress)
+            let url = URLText.absolute(location, origin: HTTPAddress(answer.url)?.origin ?? pushEndpoint.origin)
+            try await put(descriptor, source(), at: url, subject: subject, progress: progress)
             return .uploaded
         }
     }
 
+    private func startUpload(_ query: String, scopes: [String], subject: String) async throws -> HTTPAnswer {
+        try await send("POST", "blobs/uploads/" + query, endpoint: pushEndpoint, scopes: scopes, subject: subject)
+    }
+
+    /// Runs an optional request; nil when the account lacks the permission, as one that may push but not pull does.
+    private func unlessDenied<Value>(_ body: () async throws -> Value) async throws -> Value? {
+        do {
+            return try await body()
+        } catch let error as RegistryError where error.kind == .unauthorized || error.kind == .denied {
+            return nil
+        }
+    }
+
     /// Puts a manifest or index under `name`: a tag, or its digest.
+    ///
+    /// Nothing is written if the name has this manifest already: a registry with immutable tags would refuse that.
     package func putManifest(_ bytes: [UInt8], mediaType: String, as name: String) async throws {
         let subject = name.hasPrefix("sha256:") ? reference.name + "@" + name : reference.name + ":" + name
-        let endpoint = await reachable(pushEndpoint)
+        let endpoint = pushEndpoint
         try await retrying { [self] in
+            let existing = try await send(
+                "HEAD", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
+                headers: [("Accept", Self.manifestTypes)])
+            if existing.retryReason != nil { throw await existing.error(subject: subject, host: endpoint.host) }
+            if existing.isOK, existing.header("Docker-Content-Digest") == Digest.of(bytes).description { return }
             let answer = try await send(
                 "PUT", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
-                headers: [("Content-Type", mediaType)], body: HTTPBody(bytes))
+                headers: [("Content-Type", mediaType)], body: HTTPBody(bytes), transfersBlob: true)
             guard (200..<300).contains(answer.status) else {
                 throw await answer.error(subject: subject, host: endpoint.host)
             }
@@ -70,59 +89,38 @@ extension Repository {
 
     /// Whether the registry itself has the blob, whatever its mirrors have.
     package func has(_ digest: Digest) async throws -> Bool {
-        let endpoint = await reachable(pushEndpoint)
-        return try await retrying { [self] in
-            try await has(digest, at: endpoint, subject: reference.name + "@" + digest.description)
-        }
-    }
-
-    /// Whether the registry itself has the manifest.
-    package func hasManifest(_ digest: Digest) async throws -> Bool {
-        let endpoint = await reachable(pushEndpoint)
-        let subject = reference.name + "@" + digest.description
-        return try await retrying { [self] in
-            let answer = try await send(
-                "HEAD", "manifests/" + digest.description, endpoint: endpoint, scopes: pushScopes, subject: subject,
-                headers: [("Accept", "*/*")])
-            switch answer.status {
-            case 200: return true
-            case 404: return false
-            default: throw await answer.error(subject: subject, host: endpoint.host)
-            }
-        }
+        try await retrying { [self] in try await has(digest, subject: reference.name + "@" + digest.description) }
     }
 
     private var pushScopes: [String] { ["repository:\(reference.repository):pull,push"] }
 
-    private func has(_ digest: Digest, at endpoint: RegistryEndpoint, subject: String) async throws -> Bool {
+    private func has(_ digest: Digest, subject: String) async throws -> Bool {
         let answer = try await send(
-            "HEAD", "blobs/" + digest.description, endpoint: endpoint, scopes: pushScopes, subject: subject)
+            "HEAD", "blobs/" + digest.description, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
         switch answer.status {
         case 200: return true
         case 404: return false
-        default: throw await answer.error(subject: subject, host: endpoint.host)
+        default: throw await answer.error(subject: subject, host: pushEndpoint.host)
         }
     }
 
     /// Sends the bytes in one piece (distribution-spec, "Pushing a blob monolithically", POST then PUT).
     private func put(
-        _ descriptor: Descriptor, _ source: BlobSource, at location: String, endpoint: RegistryEndpoint,
-        subject: String,
+        _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let url = URLText.adding(
-            query: "digest=" + URLText.queryEscaped(descriptor.digest.description),
-            to: URLText.absolute(location, origin: endpoint.origin))
-        let answer = try await send(
-            "PUT", url: url, endpoint: endpoint, scopes: pushScopes, subject: subject,
-            headers: [("Content-Type", "application/octet-stream")],
-            body: HTTPBody(size: descriptor.size) { offset, count in
-                let bytes = try source.read(offset, count)
-                progress(offset + Int64(bytes.count))
-                return bytes
-            })
-        guard answer.status == 201 || answer.status == 204 else {
-            throw await answer.error(subject: subject, host: endpoint.host)
+        let url = URLText.adding(query: "digest=" + URLText.queryEscaped(descriptor.digest.description), to: location)
+        let body = HTTPBody(size: descriptor.size) { offset, count in
+            let bytes = try source.read(offset, count)
+            progress(offset + Int64(bytes.count))
+            return bytes
+        }
+        var request = HTTPRequest("PUT", url: url, body: body)
+        request.set("Content-Type", "application/octet-stream")
+        request.transfersBlob = true
+        let answer = try await send(request, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
+        guard (200..<300).contains(answer.status) else {
+            throw await answer.error(subject: subject, host: pushEndpoint.host)
         }
         await answer.discard()
     }

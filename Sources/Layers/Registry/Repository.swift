@@ -19,17 +19,15 @@ package final class Repository: Sendable {
     /// What was wrong with a blob at an address, by the address: at most one for each blob and mirror.
     let wrongBlobs = Mutex<[String: RegistryError]>([:])
     let logger: Logger
-    private let allowsHTTP: Bool
 
     init(
         reference: Reference, configuration: RegistryConfiguration, transport: HTTPTransport, authorizer: Authorizer,
-        allowsHTTP: Bool, logger: Logger
+        logger: Logger
     ) {
         self.reference = reference
         self.configuration = configuration
         self.transport = transport
         self.authorizer = authorizer
-        self.allowsHTTP = allowsHTTP
         self.logger = logger
         pullEndpoints = RegistryEndpoint.forPulling(from: reference.host, in: configuration)
         pushEndpoint = RegistryEndpoint.registry(reference.host, in: configuration)
@@ -50,7 +48,8 @@ package final class Repository: Sendable {
                 }
                 return Descriptor(mediaType: Self.withoutParameters(type), digest: digest, size: size)
             }
-            if !answer.isOK, answer.status != 405 {
+            // Only the response to a GET has a body that explains a 403.
+            if !answer.isOK, answer.status != 405, answer.status != 403 {
                 throw await answer.error(subject: subject, host: endpoint.host)
             }
             return try await manifest(manifestName, expecting: reference.digest, at: endpoint).descriptor
@@ -119,7 +118,7 @@ package final class Repository: Sendable {
     // MARK: Asking
 
     /// Every media type that a manifest may have, in order of preference.
-    private static let manifestTypes = [
+    static let manifestTypes = [
         MediaType.ociIndex, MediaType.dockerIndex, MediaType.ociManifest, MediaType.dockerManifest, "*/*",
     ].joined(separator: ", ")
 
@@ -133,7 +132,7 @@ package final class Repository: Sendable {
     ///
     /// - Throws: the registry's own error, with what its mirrors said before, unless they just lack the thing.
     func pulling<Result: Sendable>(
-        _ body: @Sendable (RegistryEndpoint) async throws -> Result
+        progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable (RegistryEndpoint) async throws -> Result
     ) async throws -> Result {
         var mirrorFaults: [RegistryError] = []
         for endpoint in pullEndpoints.dropLast() {
@@ -144,84 +143,89 @@ package final class Repository: Sendable {
                 if error.kind != .notFound { mirrorFaults.append(error) }
             }
         }
-        let registry = allowsHTTP ? await reachable(pushEndpoint) : pushEndpoint
         do {
-            return try await retrying { try await body(registry) }
+            return try await retrying(progress: progress) { [self] in try await body(pushEndpoint) }
         } catch var error as RegistryError {
             error.mirrorFaults = mirrorFaults.map(\.reason)
             throw error
         }
     }
 
-    /// Runs `body` again while it fails for a passing reason, within the configured bound.
-    func retrying<Result: Sendable>(_ body: @Sendable () async throws -> Result) async throws -> Result {
-        var delay = configuration.retryDelay
-        var silences = 0
-        for _ in 1..<max(configuration.attemptsMax, 1) {
+    /// Runs `body` again, with backoff, while it fails for a temporary reason.
+    ///
+    /// The backoff starts over when `progress`, a count of bytes, has grown.
+    func retrying<Result: Sendable>(
+        progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable () async throws -> Result
+    ) async throws -> Result {
+        var backoff = Backoff(configuration.limits)
+        while true {
+            let before = await progress()
             do {
                 return try await body()
-            } catch let error as RegistryError where error.isPassing {
-                if error.kind == .silent { silences += 1 }
-                guard silences < configuration.silentAttemptsMax else { throw error }
+            } catch let error as RegistryError {
+                if await progress() > before { backoff = Backoff(configuration.limits) }
+                let text = "retrying \(error.host): \(error.status.map { "status \($0)" } ?? error.detail)"
+                guard try await backoff.wait(after: error.cause, text: text, notice: transport.waiting) else {
+                    throw error
+                }
                 logger.debug("retrying the registry", metadata: ["error": "\(error)"])
-                try await Task.sleep(for: delay)
-                delay *= 2
             }
-        }
-        return try await body()
-    }
-
-    /// The endpoint over plain HTTP when it does not speak TLS; only for accesses that allow it.
-    func reachable(_ endpoint: RegistryEndpoint) async -> RegistryEndpoint {
-        guard allowsHTTP, !endpoint.isPlainHTTP else { return endpoint }
-        do {
-            let probe = HTTPRequest(url: endpoint.origin + "/v2/")
-            let answer = try await transport.exchange(
-                probe, endpoint: endpoint, host: endpoint.host, subject: reference.name)
-            await answer.discard()
-            return endpoint
-        } catch {
-            var plain = endpoint
-            plain.isPlainHTTP = true
-            return plain
         }
     }
 
     func send(
         _ method: String, _ path: String, endpoint: RegistryEndpoint, scopes: [String], subject: String,
-        headers: [(String, String)] = [], body: HTTPBody? = nil
+        headers: [(String, String)] = [], body: HTTPBody? = nil, transfersBlob: Bool = false
     ) async throws -> HTTPAnswer {
-        let url = endpoint.url(repository: reference.repository, path: path)
-        return try await send(
-            method, url: url, endpoint: endpoint, scopes: scopes, subject: subject, headers: headers, body: body)
+        var request = HTTPRequest(method, url: endpoint.url(repository: reference.repository, path: path), body: body)
+        request.headers = headers
+        request.transfersBlob = transfersBlob
+        return try await send(request, endpoint: endpoint, scopes: scopes, subject: subject)
     }
 
-    /// Sends a request; a 401 is answered once with what the registry asks for.
+    /// Sends a request and follows redirects; each host on the way gets only the credentials for that host.
     func send(
-        _ method: String, url: String, endpoint: RegistryEndpoint, scopes: [String], subject: String,
-        headers: [(String, String)] = [], body: HTTPBody? = nil
+        _ request: HTTPRequest, endpoint: RegistryEndpoint, scopes: [String], subject: String
     ) async throws -> HTTPAnswer {
-        var request = HTTPRequest(method, url: url, body: body)
-        request.headers = headers
-        // An upload may be sent to another host than the registry: it gets the bytes, not the login.
-        let isOwnHost = url.hasPrefix(endpoint.origin + "/")
-        for isFirst in [true, false] {
-            if isOwnHost,
-                let header = try await authorizer.header(for: endpoint, scopes: scopes, subject: subject)
-            {
-                request.set("Authorization", header)
+        var request = request
+        request.followsRedirects = false
+        for _ in 0...HTTPLimits.redirectsMax {
+            let host = HTTPAddress(request.url)?.authority ?? endpoint.host
+            let target = Authorizer.Target(
+                endpoint: endpoint.redirected(to: host, in: configuration), scopes: scopes, subject: subject)
+            let answer = try await authenticating(request, for: target)
+            do {
+                guard let next = try request.redirected(by: answer) else { return answer }
+                request = next
+            } catch {
+                throw HTTPTransport.mapped(error, subject: subject, host: host)
             }
-            let answer = try await transport.exchange(
-                request, endpoint: endpoint, host: endpoint.host, subject: subject)
-            guard isFirst, isOwnHost, answer.status == 401 else { return answer }
-            let challenges = answer.values(of: "WWW-Authenticate").flatMap(AuthChallenge.parse)
-            guard
-                try await authorizer.answer(
-                    challenges: challenges, from: endpoint, scopes: scopes, subject: subject)
-            else { return answer }
             await answer.discard()
         }
-        throw RegistryError(.unauthorized, subject: subject, host: endpoint.host, status: 401)
+        throw RegistryError(
+            .invalid, subject: subject, host: endpoint.host, detail: "more than \(HTTPLimits.redirectsMax) redirects")
+    }
+
+    /// Challenges that are answered for one request: the node's token and the client's, before and after new scopes.
+    private static let challengesMax = 5
+
+    /// Sends a request to one host, and again while that rejects it and other credentials remain to be tried.
+    private func authenticating(_ request: HTTPRequest, for target: Authorizer.Target) async throws -> HTTPAnswer {
+        let endpoint = target.endpoint
+        let mayAuthenticate = endpoint.maySendCredentials(to: request.url)
+        var grant = mayAuthenticate ? try await authorizer.grant(for: target) : nil
+        var tried: Set<Authorizer.Method> = []
+        var request = request
+        while true {
+            if let grant { request.set("Authorization", grant.header) }
+            let answer = try await transport.exchange(
+                request, endpoint: endpoint, host: endpoint.host, subject: target.subject)
+            guard mayAuthenticate, [401, 403].contains(answer.status), tried.count < Self.challengesMax,
+                let next = try await authorizer.grant(for: target, after: answer, to: grant, tried: &tried)
+            else { return answer }
+            grant = next
+            await answer.discard()
+        }
     }
 
     func wrongDigest(

@@ -26,15 +26,3 @@ enum URLText {
         url + (url.contains("?") ? "&" : "?") + query
     }
 }
-
-extension RegistryEndpoint {
-    /// `host[:port]` of an http or https address.
-    static func hostOf(url: String) -> String? {
-        for scheme in ["https://", "http://"] where url.hasPrefix(scheme) {
-            let rest = url.dropFirst(scheme.count)
-            let authority = rest.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
-            return authority.split(separator: "@").last.map(String.init)
-        }
-        return nil
-    }
-}

@@ -33,21 +33,21 @@ enum ArchiveListing {
         return entries
     }
 
-    /// The headers of an entry: one, and a second for an opaque directory.
-    static func headers(of entry: LayerEntry) -> [[UInt8]] {
+    /// The members of an entry: one, and a second for an opaque directory.
+    static func members(of entry: LayerEntry) -> [TarEntry] {
         let slash = [UInt8(ascii: "/")]
         switch entry.kind {
         case .directory(let isOpaque):
             let name = entry.path.isEmpty ? Array("./".utf8) : entry.path + slash
-            let header = TarWriter.header(TarEntry(entry, name: name))
+            let header = TarEntry(entry, name: name)
             return isOpaque ? [header, whiteout(entry.path + slash + Array(".wh..wh..opq".utf8))] : [header]
         case .whiteout:
             let (parent, name) = split(entry.path)
             return [whiteout((parent.isEmpty ? [] : parent + slash) + Array(".wh.".utf8) + name)]
         case .file, .hardlink, .symlink, .characterDevice, .blockDevice, .fifo:
-            return [TarWriter.header(TarEntry(entry, name: entry.path))]
+            return [TarEntry(entry, name: entry.path)]
         }
     }
 
-    private static func whiteout(_ name: [UInt8]) -> [UInt8] { TarWriter.header(TarEntry(name: name, kind: .file)) }
+    private static func whiteout(_ name: [UInt8]) -> TarEntry { TarEntry(name: name, kind: .file) }
 }

@@ -90,12 +90,13 @@ package struct LayerArchives: Sendable {
     /// Writes the layer as an OCI layer archive, uncompressed.
     ///
     /// The same layer gives the same bytes on every node. `latest`, in seconds since 1970, is the time of all files that are
-    /// newer; nil leaves theirs.
+    /// newer; nil leaves theirs. `headerWritten` is called between the header of each member and its content.
     ///
     /// - Returns: the diff id, digest of all that was written.
     /// - Throws: what `sink` throws; `SnapshotError`, with `.corruptLayer` before any damaged byte is written.
     package func exportTar(
-        _ layer: Digest, latest: Int64? = nil, to sink: (UnsafeRawBufferPointer) throws -> Void
+        _ layer: Digest, latest: Int64? = nil, to sink: (UnsafeRawBufferPointer) throws -> Void,
+        headerWritten: (TarEntry) -> Void = { _ in }
     ) throws -> Digest {
         try store.pin([layer])
         defer { store.unpin([layer]) }
@@ -108,7 +109,10 @@ package struct LayerArchives: Sendable {
         }
         for var entry in ArchiveListing.order(of: manifest) {
             if let latest { entry.modified = min(entry.modified, FileTime(seconds: latest)) }
-            for member in ArchiveListing.headers(of: entry) { try member.withUnsafeBytes { try write($0) } }
+            for member in ArchiveListing.members(of: entry) {
+                try TarWriter.header(member).withUnsafeBytes { try write($0) }
+                headerWritten(member)
+            }
             guard case .file(let size, let content) = entry.kind else { continue }
             try reader.read(entry.path, size: size, content: content, range: 0..<size, to: write)
             try TarWriter.padding(size).withUnsafeBytes { if !$0.isEmpty { try write($0) } }

@@ -93,6 +93,9 @@ final class RemoteClient: ClientSession {
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         try await services.credentials(forHost: host)
     }
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await services.registryToken(for: request)
+    }
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { try await services.connectSSHAgent(id) }
     func hasSSHAgent(_ id: String) async throws -> Bool { try await services.hasSSHAgent(id) }
 

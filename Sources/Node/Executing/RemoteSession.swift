@@ -33,6 +33,18 @@ final class RemoteSession: StepSession {
         return reply.found ? RegistryCredentials(username: reply.username, secret: reply.password) : nil
     }
 
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        let reply = try await ask {
+            $0.registryToken = .with {
+                $0.host = request.host
+                $0.realm = request.realm
+                $0.service = request.service
+                $0.scopes = request.scopes
+            }
+        }
+        return reply.found ? RegistryToken(text: reply.token, lifetimeSeconds: reply.tokenLifetimeSeconds) : nil
+    }
+
     func hasSSHAgent(_ id: String) async throws -> Bool {
         try await ask { $0.hasSshAgent_p = id }.found
     }

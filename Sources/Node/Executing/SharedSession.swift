@@ -21,6 +21,11 @@ package final class SharedSession: StepSession {
         try await first { try await $0.credentials(forHost: host) }
     }
 
+    /// The token of the first client that provides one.
+    package func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await first { try await $0.registryToken(for: request) }
+    }
+
     package func hasSSHAgent(_ id: String) async throws -> Bool {
         try await first { try await $0.hasSSHAgent(id) ? true : nil } ?? false
     }

@@ -6,6 +6,7 @@ package import Logging
 package import OCI
 package import Peers
 package import Provenance
+internal import Registry
 internal import Snapshots
 internal import Worker
 
@@ -74,7 +75,9 @@ package struct HomeParts: Sendable {
         }
 
         let layouts = OCILayoutSource(loader: executing.loader)
-        downloads = try HTTPSource(content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads")
+        downloads = try HTTPSource(
+            content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
+            limits: executing.pushes.push.registry.limits)
         copies = ContextCopies(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(

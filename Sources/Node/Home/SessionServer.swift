@@ -24,7 +24,8 @@ package struct SessionServer: Sendable {
         }
         switch request.ask {
         // What needs them stays at home then. A step of another node that this client only waits for gets nothing from it.
-        case .secret where !givesSecrets, .credentialsHost where !givesSecrets, .hasSshAgent_p where !givesSecrets:
+        case .secret where !givesSecrets, .credentialsHost where !givesSecrets, .hasSshAgent_p where !givesSecrets,
+            .registryToken where !givesSecrets:
             try await stream.send(Peerbuild_Peer_V1_SessionReply())
             return await stream.finish()
         case .sshAgent where !givesSecrets:
@@ -67,6 +68,13 @@ package struct SessionServer: Sendable {
             reply.found = true
             reply.username = credentials.username
             reply.password = credentials.secret
+        case .registryToken(let asked):
+            let request = RegistryTokenRequest(
+                host: asked.host, realm: asked.realm, service: asked.service, scopes: asked.scopes)
+            guard let token = try await session.registryToken(for: request) else { break }
+            reply.found = true
+            reply.token = token.text
+            reply.tokenLifetimeSeconds = token.lifetimeSeconds
         case .hasSshAgent_p(let id): reply.found = try await session.hasSSHAgent(id)
         case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty question")
         }

@@ -60,7 +60,9 @@ package final class Node: Sendable {
         peers = try await PeerParts(settings, root: root, jobs: jobs, logger: logger)
 
         let givesSecrets = root.ring.isSecret
-        registry = RegistryClient(configuration: RegistryConfiguration(hosts: settings.registries), logger: logger)
+        registry = RegistryClient(
+            configuration: RegistryConfiguration(hosts: settings.registries, limits: settings.httpLimits),
+            logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             ExecutionParts.Settings(
@@ -101,6 +103,7 @@ package final class Node: Sendable {
             network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
                 logger.warning("\($0)")
             }, devices: settings.devices)
+        configuration.network.dns = settings.dns
         configuration.limits = settings.stepLimits
         configuration.warn = { logger.warning("\($0)") }
         return try StepExecutor(configuration: configuration, snapshots: stores.snapshots)

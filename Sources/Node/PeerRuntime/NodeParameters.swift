@@ -4,6 +4,7 @@ package import DiskAccount
 internal import Executing
 internal import Gossip
 internal import GossipShell
+package import HTTP
 internal import History
 package import OCI
 package import Ports
@@ -64,6 +65,10 @@ package struct NodeParameters: Sendable {
     package var labels: [String: String]
     package var platforms: [Platform]
     package var registries: [String: RegistryHostConfiguration]
+    /// Timeouts and retries of requests to registries, remote caches and web servers.
+    package var httpLimits = HTTPLimits()
+    /// Changes to the `/etc/resolv.conf` of steps.
+    package var dns = DNSSettings()
     /// Entitlements that steps may use on this node.
     package var entitlements: Set<String>
     /// The OCI runtime; nil looks for crun and runc.

@@ -5,6 +5,7 @@ internal import Glibc
 internal import ImageComparison
 internal import Logging
 internal import OCI
+internal import Ports
 internal import Provenance
 internal import Registry
 
@@ -105,6 +106,8 @@ struct ReplayCommand: AsyncParsableCommand {
             try await credentials.login(forHost: host).map {
                 RegistryLogin(username: $0.username, secret: $0.secret)
             }
+        } token: { request in
+            credentials.registryToken(forHost: request.host).map { RegistryToken(text: $0) }
         }
         return try await RegistryStore(
             client.repository(of: reference, credentials: logins), layersIn: try scratch.make())

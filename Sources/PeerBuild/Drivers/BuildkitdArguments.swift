@@ -13,7 +13,7 @@ struct BuildkitdArguments {
     ///
     /// Keys that restrict builds are not among them.
     static let idleKeys: Set<String> = [
-        "trace", "otel", "system", "dns", "grpc.debugAddress", "worker.containerd", "worker.oci.enabled",
+        "trace", "otel", "system", "grpc.debugAddress", "worker.containerd", "worker.oci.enabled",
         "worker.oci.snapshotter", "worker.oci.rootless", "worker.oci.noProcessSandbox", "worker.oci.cniPoolSize",
         "worker.oci.bridgeName",
     ]

@@ -1,5 +1,7 @@
 internal import DiskAccount
 internal import Foundation
+internal import HTTP
+internal import Registry
 internal import TOMLKit
 internal import Worker
 
@@ -52,6 +54,8 @@ struct ConfigurationFile {
             case "grpc": readGRPC(value)
             case "worker": readWorker(value)
             case "registry": readRegistries(value)
+            case "http-client": readHTTPClient(value)
+            case "dns": readDNS(value)
             case "cdi": readDevices(value)
             case "transfer": section(value, [key], ["rate-limit": .rateLimit, "max-serving": .servingMax])
             case "steps":
@@ -185,15 +189,70 @@ struct ConfigurationFile {
             for (key, value) in Self.entries(entry) {
                 let place = ["registry", host, key]
                 switch key {
-                case "http": registry.isHTTP = boolValue(value, place) ?? false
+                case "http": registry.isHTTP = boolValue(value, place)
                 case "insecure": registry.isInsecure = boolValue(value, place) ?? false
                 case "mirrors": registry.mirrors = stringValues(value, place) ?? []
                 case "ca": registry.authorities = stringValues(value, place) ?? []
+                case "keypair": registry.keyPairs = keyPairs(value, place)
+                case "tlsconfigdir": registry.tlsDirectories = stringValues(value, place) ?? []
                 default: unknown(place)
                 }
             }
             settings.registries[host] = registry
         }
+    }
+
+    private mutating func keyPairs(
+        _ value: any TOMLValueConvertible, _ place: [String]
+    ) -> [RegistryHostConfiguration.KeyPair] {
+        let tables = value.array?.map { $0.table } ?? [nil]
+        return tables.compactMap { table in
+            if let key = table?["key"]?.string, let certificate = table?["cert"]?.string {
+                return RegistryHostConfiguration.KeyPair(key: key, certificate: certificate)
+            }
+            faults.append("\(origin(place)) must be an array of tables, each with the paths key and cert")
+            return nil
+        }
+    }
+
+    private mutating func readHTTPClient(_ value: any TOMLValueConvertible) {
+        guard let table = tableValue(value, ["http-client"]) else { return }
+        let keys: [String: WritableKeyPath<HTTPLimits, Duration>] = [
+            "connect-timeout": \.connect, "response-timeout": \.answer, "idle-timeout": \.silence,
+            "blob-timeout": \.blob, "retry-timeout": \.retry,
+        ]
+        var limits = HTTPLimits()
+        for (key, value) in Self.entries(table) {
+            let place = ["http-client", key]
+            guard let path = keys[key] else {
+                unknown(place)
+                continue
+            }
+            let faultCount = faults.count
+            limits[keyPath: path] = .nanoseconds(duration(value, place))
+            if faults.count == faultCount, key != "retry-timeout", limits[keyPath: path] < .milliseconds(1) {
+                faults.append("\(origin(place)) must be more than zero")
+            }
+        }
+        settings.httpLimits = limits
+    }
+
+    private mutating func readDNS(_ value: any TOMLValueConvertible) {
+        guard let table = tableValue(value, ["dns"]) else { return }
+        var dns = DNSSettings()
+        for (key, value) in Self.entries(table) {
+            let place = ["dns", key]
+            switch key {
+            case "nameservers": dns.nameServers = stringValues(value, place) ?? []
+            case "searchDomains": dns.searchDomains = stringValues(value, place) ?? []
+            case "options": dns.options = stringValues(value, place) ?? []
+            default: unknown(place)
+            }
+        }
+        for server in dns.invalidNameServers {
+            faults.append("\(origin(["dns", "nameservers"])): \"\(server)\" must be an IP address")
+        }
+        settings.dns = dns
     }
 
     /// A table in which every key sets one thing, but those that are read `elsewhere`.

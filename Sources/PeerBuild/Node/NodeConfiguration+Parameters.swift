@@ -52,6 +52,8 @@ extension NodeConfiguration {
         parameters.labels = labels
         parameters.platforms = platforms.isEmpty ? [.host] : platforms
         parameters.registries = registries.mapValues(\.host)
+        parameters.httpLimits = httpLimits
+        parameters.dns = dns
         parameters.entitlements = Set(entitlements.map(\.rawValue))
         parameters.runtimePath = runtime
         parameters.provenanceDirectory = provenanceDirectory
@@ -87,7 +89,9 @@ extension NodeConfiguration {
 extension RegistrySettings {
     /// The same for the client of registries.
     var host: RegistryHostConfiguration {
-        RegistryHostConfiguration(
-            http: isHTTP ? true : nil, insecure: isInsecure, mirrors: mirrors, ca: authorities)
+        var host = RegistryHostConfiguration(
+            http: isHTTP, insecure: isInsecure, mirrors: mirrors, ca: authorities, keyPairs: keyPairs)
+        host.tlsDirectories = tlsDirectories
+        return host
     }
 }

@@ -1,5 +1,7 @@
 internal import DiskAccount
+internal import HTTP
 internal import OCI
+internal import Registry
 internal import Rootless
 internal import Worker
 
@@ -85,6 +87,10 @@ struct NodeConfiguration: Sendable, Hashable {
     var isInsecure = false
     /// Keyed by registry host.
     var registries: [String: RegistrySettings] = [:]
+    /// Timeouts and retries of requests to registries, remote caches and web servers.
+    var httpLimits = HTTPLimits()
+    /// Changes to the `/etc/resolv.conf` of steps.
+    var dns = DNSSettings()
     /// What steps may ask for by name.
     var devices = DeviceSettings()
     /// Such as `network.host`; what a build may be given if its client allows it too.
@@ -137,14 +143,18 @@ struct TLSFiles: Sendable, Hashable {
 
 /// What is known about a registry beforehand, as in `buildkitd.toml`.
 struct RegistrySettings: Sendable, Hashable {
-    /// Plain HTTP is spoken.
-    var isHTTP = false
+    /// Plain HTTP is spoken; nil means only on loopback.
+    var isHTTP: Bool?
     /// HTTPS without checking the certificate.
     var isInsecure = false
     /// Hosts that are asked first, in order; a path may follow the host.
     var mirrors: [String] = []
     /// PEM files of certificate authorities beside the system's.
     var authorities: [String] = []
+    /// Client certificates.
+    var keyPairs: [RegistryHostConfiguration.KeyPair] = []
+    /// Directories with further authorities and client certificates.
+    var tlsDirectories: [String] = []
 }
 
 /// More than a step gets by default.

@@ -60,6 +60,8 @@ extension NodeSettings {
             readTLS(&result)
             readHTTP(&result)
             result.registries = settings.registries
+            result.httpLimits = settings.httpLimits ?? result.httpLimits
+            result.dns = settings.dns ?? result.dns
             result.remarks = settings.remarks
             result.devices = settings.devices ?? result.devices
             return result

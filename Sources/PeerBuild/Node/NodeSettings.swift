@@ -1,4 +1,5 @@
 internal import DiskAccount
+internal import HTTP
 internal import Worker
 
 /// Raw values from one origin, before they are checked.
@@ -68,6 +69,10 @@ struct NodeSettings: Sendable {
 
     var values: [Key: Value] = [:]
     var registries: [String: RegistrySettings] = [:]
+    /// Nil without an `[http-client]` table.
+    var httpLimits: HTTPLimits?
+    /// Nil without a `[dns]` table.
+    var dns: DNSSettings?
     /// Nil when nobody says anything about devices.
     var devices: DeviceSettings?
     /// Policies of collections; nil when nobody gives any.
@@ -96,6 +101,8 @@ struct NodeSettings: Sendable {
         var merged = other
         merged.values.merge(values) { $1 }
         merged.registries.merge(registries) { $1 }
+        merged.httpLimits = httpLimits ?? merged.httpLimits
+        merged.dns = dns ?? merged.dns
         merged.devices = devices ?? merged.devices
         merged.policies = policies ?? merged.policies
         merged.remarks += remarks

@@ -22,14 +22,16 @@ final class CurlThread: @unchecked Sendable {
     }
 
     private let limits: HTTPLimits
+    private let environment: HTTPEnvironment
     private let multi: OpaquePointer
     private let inbox = Mutex(Inbox())
     private var running: [ObjectIdentifier: CurlTransfer] = [:]
 
-    init(limits: HTTPLimits) {
+    init(limits: HTTPLimits, environment: HTTPEnvironment) {
         precondition(Self.isReady, "libcurl does not start")
         guard let multi = curl_multi_init() else { preconditionFailure("out of memory for libcurl") }
         self.limits = limits
+        self.environment = environment
         self.multi = OpaquePointer(multi)
         _ = peerbuild_curl_multi_set_long(multi, CURLMOPT_MAX_HOST_CONNECTIONS, limits.connectionsPerHostMax)
         let thread = Thread { [self] in run() }
@@ -98,7 +100,7 @@ final class CurlThread: @unchecked Sendable {
         case .start(let transfer):
             guard !transfer.isOver else { return }
             do {
-                let fresh = try CurlTransfer(transfer, limits: limits)
+                let fresh = try CurlTransfer(transfer, limits: limits, environment: environment)
                 running[ObjectIdentifier(transfer)] = fresh
                 curl_multi_add_handle(handle, fresh.easy)
             } catch {

@@ -14,10 +14,11 @@ final class CurlTransfer {
     private var lines = HeadLines()
     private var isSent = false
     private var isAnswered = false
+    private var hasBody = false
     private var lastHeard = ContinuousClock.now
     private var isNoticed = false
 
-    init(_ transfer: Transfer, limits: HTTPLimits) throws(HTTPFailure) {
+    init(_ transfer: Transfer, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPFailure) {
         guard let easy = curl_easy_init() else { throw HTTPFailure(.request, "out of memory for libcurl") }
         self.transfer = transfer
         self.easy = easy
@@ -26,7 +27,9 @@ final class CurlTransfer {
         words.initialize(repeating: 0, count: Int(CURL_ERROR_SIZE))
         setCallbacks()
         setRequest(transfer.request)
-        setConnection(transfer.request)
+        setConnection()
+        setProxy(HTTPAddress(transfer.request.url).flatMap(environment.proxies.proxy), environment)
+        setTrust(transfer.request.trust, environment)
     }
 
     deinit {
@@ -67,7 +70,8 @@ final class CurlTransfer {
         if wait >= limits.notice { notice(true) }
         // libcurl has the limit of connecting.
         guard isSent else { return nil }
-        let limit = isAnswered ? limits.silence : limits.answer
+        let usual = isAnswered ? limits.silence : limits.answer
+        let limit = transfer.request.transfersBlob && !hasBody ? max(usual, limits.blob) : usual
         guard wait >= limit else { return nil }
         let when = isAnswered ? "in the middle of its answer" : "after it had accepted the connection"
         return HTTPFailure(.silent, "it said nothing for \(limit.components.seconds) s \(when)")
@@ -88,22 +92,27 @@ final class CurlTransfer {
         if code == CURLE_COULDNT_RESOLVE_HOST, !isSent {
             // Clients search for these words of Go's.
             let name = Self.host(of: transfer.request.url).prefix { $0 != ":" }
-            return .failure(HTTPFailure(.connect, "dial tcp: lookup \(name): no such host"))
+            return .failure(HTTPFailure(.connect, "dial tcp: lookup \(name): no such host", retryReason: .unknownHost))
         }
         let detail = String(cString: words)
         let text = detail.isEmpty ? String(cString: curl_easy_strerror(code)) : detail
-        return .failure(HTTPFailure(kind(of: code), text))
+        let reason: RetryReason? = code == CURLE_OPERATION_TIMEDOUT ? .timeout : nil
+        return .failure(HTTPFailure(kind(of: code, detail: detail), text, retryReason: reason))
     }
 
-    private func kind(of code: CURLcode) -> HTTPFailure.Kind {
+    private func kind(of code: CURLcode, detail: String) -> HTTPFailure.Kind {
         switch code {
         case CURLE_COULDNT_RESOLVE_HOST, CURLE_COULDNT_RESOLVE_PROXY, CURLE_COULDNT_CONNECT: .connect
         case CURLE_OPERATION_TIMEDOUT: isSent ? .silent : .connect
+        // A load balancer without a backend closes the connection during the handshake. libcurl has no code for that,
+        // nor for a client certificate that TLS 1.3 rejects after the handshake.
+        case CURLE_SSL_CONNECT_ERROR where detail.contains("SSL_connect:") || detail.contains("reset by peer"): .connect
+        case _ where detail.contains(" alert "): .tls
         case CURLE_SSL_CONNECT_ERROR, CURLE_PEER_FAILED_VERIFICATION, CURLE_SSL_CERTPROBLEM, CURLE_SSL_CIPHER,
             CURLE_SSL_CACERT_BADFILE, CURLE_SSL_ISSUER_ERROR, CURLE_SSL_ENGINE_INITFAILED:
             .tls
         case CURLE_URL_MALFORMAT, CURLE_UNSUPPORTED_PROTOCOL: .request
-        default: .broken
+        default: isSent ? .broken : .connect
         }
     }
 
@@ -129,6 +138,7 @@ final class CurlTransfer {
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_WRITEFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
             self.heard()
+            self.hasBody = true
             let piece = UnsafeRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.received(piece) ? size * count : Int(CURL_WRITEFUNC_PAUSE)
         }
@@ -156,9 +166,6 @@ final class CurlTransfer {
     private func setRequest(_ request: HTTPRequest) {
         set(CURLOPT_URL, request.url)
         set(CURLOPT_PROTOCOLS_STR, Self.httpScheme)
-        set(CURLOPT_REDIR_PROTOCOLS_STR, Self.httpScheme)
-        set(CURLOPT_FOLLOWLOCATION, 1)
-        set(CURLOPT_MAXREDIRS, limits.redirectsMax)
         if request.acceptsGzip { set(CURLOPT_ACCEPT_ENCODING, "gzip") }
         // No waiting for "100 Continue": who is sent a body has been asked before.
         var headers = request.headers.map { $0.value.isEmpty ? "\($0.name);" : "\($0.name): \($0.value)" } + ["Expect:"]
@@ -175,43 +182,44 @@ final class CurlTransfer {
         _ = peerbuild_curl_set_list(easy, CURLOPT_HTTPHEADER, list)
     }
 
-    private func setConnection(_ request: HTTPRequest) {
+    private func setConnection() {
         set(CURLOPT_NOSIGNAL, 1)
         set(CURLOPT_BUFFERSIZE, Self.bufferBytes)
         // Each time it is empty counts as a sign of life: small enough for slow lines.
         set(CURLOPT_UPLOAD_BUFFERSIZE, 64 << 10)
         set(CURLOPT_SUPPRESS_CONNECT_HEADERS, 1)
+        // Detects a dead host in about a minute, also while the long timeout of a blob applies.
         set(CURLOPT_TCP_KEEPALIVE, 1)
+        set(CURLOPT_TCP_KEEPIDLE, 15)
+        set(CURLOPT_TCP_KEEPINTVL, 5)
         set(CURLOPT_HTTP_VERSION, CURL_HTTP_VERSION_2TLS)
         set(CURLOPT_CONNECTTIMEOUT_MS, Int(limits.connect / .milliseconds(1)))
-        set(CURLOPT_NOPROXY, Self.direct)
-        if request.url.hasPrefix("http://"), let proxy = Self.plainProxy { set(CURLOPT_PROXY, proxy) }
-        setTrust(request.trust)
     }
 
-    /// Hosts that no proxy is asked for: the environment's, and this machine itself.
-    private static let direct: String = {
-        let environment = ProcessInfo.processInfo.environment
-        let names = environment["no_proxy"] ?? environment["NO_PROXY"] ?? ""
-        return names + (names.isEmpty ? "" : ",") + "localhost,127.0.0.0/8,::1"
-    }()
+    private func setProxy(_ proxy: String?, _ environment: HTTPEnvironment) {
+        // Empty values keep libcurl from reading the environment itself.
+        set(CURLOPT_NOPROXY, "")
+        set(CURLOPT_PROXY, proxy ?? "")
+        guard let proxy else { return }
+        // libcurl's default is 1080; a port in the URL has precedence.
+        if proxy.hasPrefix("http://") { set(CURLOPT_PROXYPORT, 80) }
+        if proxy.hasPrefix("https://") { setCertificates(CURLOPT_PROXY_CAINFO_BLOB, environment.authorities) }
+    }
 
-    /// libcurl reads `http_proxy` in small letters only; services are often given the other.
-    private static let plainProxy: String? = {
-        let environment = ProcessInfo.processInfo.environment
-        return environment["http_proxy"] == nil ? environment["HTTP_PROXY"] : nil
-    }()
+    private func setCertificates(_ option: CURLoption, _ pem: [UInt8]) {
+        guard !pem.isEmpty else { return }
+        pem.withUnsafeBytes { _ = peerbuild_curl_set_blob(easy, option, $0.baseAddress, $0.count) }
+    }
 
-    private func setTrust(_ trust: HTTPTrust) {
+    private func setTrust(_ trust: HTTPTrust, _ environment: HTTPEnvironment) {
         if trust.isInsecure {
             set(CURLOPT_SSL_VERIFYPEER, 0)
             set(CURLOPT_SSL_VERIFYHOST, 0)
         }
-        if !trust.authorities.isEmpty {
-            // The system's are found by the directory of certificates, which stays set.
-            trust.authorities.withUnsafeBytes {
-                _ = peerbuild_curl_set_blob(easy, CURLOPT_CAINFO_BLOB, $0.baseAddress, $0.count)
-            }
+        // These replace the system's bundle; its directory of certificates stays in use.
+        setCertificates(CURLOPT_CAINFO_BLOB, environment.authorities + trust.authorities)
+        if !environment.trustsSystem {
+            for option in [CURLOPT_CAINFO, CURLOPT_CAPATH] { _ = peerbuild_curl_set_text(easy, option, nil) }
         }
         if let certificate = trust.certificate { set(CURLOPT_SSLCERT, certificate) }
         if let key = trust.key { set(CURLOPT_SSLKEY, key) }
@@ -230,10 +238,8 @@ final class CurlTransfer {
     }
 }
 
-/// Joins the lines of heads, and leaves out those that are followed by another: `100 Continue`, redirects.
+/// Joins the lines of heads, and leaves out those that are followed by another, such as `100 Continue`.
 private struct HeadLines {
-    private static let redirects: Set<Int> = [301, 302, 303, 307, 308]
-
     private var status = 0
     private var reason = ""
     private var headers: [(name: String, value: String)] = []
@@ -256,9 +262,6 @@ private struct HeadLines {
             return nil
         }
         guard status >= 200 else { return nil }
-        if Self.redirects.contains(status), headers.contains(where: { $0.name.lowercased() == "location" }) {
-            return nil
-        }
         return Transfer.Head(status: status, reason: reason, headers: headers)
     }
 }

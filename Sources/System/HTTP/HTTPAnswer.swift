@@ -1,7 +1,12 @@
+internal import CCurl
+internal import Glibc
+
 /// An answer: its head, and a body that comes while it is read.
 ///
 /// The transfer ends when the answer is released, whether its body was read or not.
 package struct HTTPAnswer: Sendable {
+    /// The URL that answered, after redirects.
+    package let url: String
     package let status: Int
     /// The server's words for the status; HTTP/2 has none.
     package let reason: String
@@ -15,6 +20,21 @@ package struct HTTPAnswer: Sendable {
     package func values(of name: String) -> [String] {
         let name = name.lowercased()
         return headers.filter { $0.name.lowercased() == name }.map(\.value)
+    }
+
+    /// Why the same request may succeed later, with the delay of `Retry-After` (RFC 9110 §10.2.3); nil for a final status.
+    package var retryReason: RetryReason? {
+        guard status == 408 || status == 429 || status >= 500 && status != 501 && status != 505 else { return nil }
+        guard let text = header("Retry-After") else { return .serverError(retryAfter: nil) }
+        let seconds = Int(text) ?? curl_getdate(text, nil) - time(nil)
+        return .serverError(retryAfter: seconds > 0 ? .seconds(seconds) : nil)
+    }
+
+    /// Reads a short body to its end, so that the connection can be reused.
+    package func discard() async {
+        var remaining = 64 << 10
+        let pieces = body.makeAsyncIterator()
+        while remaining > 0, let piece = try? await pieces.next() { remaining -= piece.count }
     }
 }
 

@@ -4,7 +4,10 @@ package final class HTTPClient: Sendable {
 
     private let thread: CurlThread
 
-    package init(limits: HTTPLimits = HTTPLimits()) { thread = CurlThread(limits: limits) }
+    /// Starts the client's thread.
+    package init(limits: HTTPLimits = HTTPLimits(), environment: HTTPEnvironment = .process) {
+        thread = CurlThread(limits: limits, environment: environment)
+    }
 
     deinit { thread.stop() }
 
@@ -15,6 +18,34 @@ package final class HTTPClient: Sendable {
     ///
     /// - Throws: `HTTPFailure`, what reading the body threw, or `CancellationError`.
     package func send(_ request: HTTPRequest) async throws -> HTTPAnswer {
+        // Not left to libcurl, because each URL needs its own choice of proxy.
+        var request = request
+        for _ in 0...HTTPLimits.redirectsMax {
+            let answer = try await sendOnce(request)
+            guard request.followsRedirects, let next = try request.redirected(by: answer) else { return answer }
+            await answer.discard()
+            request = next
+        }
+        throw HTTPFailure(.request, "more than \(HTTPLimits.redirectsMax) redirects")
+    }
+
+    /// Sends the request that `make` returns, and a new one after each temporary failure while `backoff` allows.
+    ///
+    /// - Returns: the last response, whatever its status.
+    package func send(retrying backoff: Backoff, _ make: () async throws -> HTTPRequest) async throws -> HTTPAnswer {
+        var backoff = backoff
+        while true {
+            let request = try await make()
+            do {
+                let answer = try await send(request)
+                guard try await backoff.wait(after: answer.retryReason) else { return answer }
+            } catch let failure as HTTPFailure {
+                guard try await backoff.wait(after: failure.retryReason) else { throw failure }
+            }
+        }
+    }
+
+    private func sendOnce(_ request: HTTPRequest) async throws -> HTTPAnswer {
         try Task.checkCancellation()
         let transfer = Transfer(request)
         let owner = TransferOwner(transfer, on: thread)
@@ -29,7 +60,8 @@ package final class HTTPClient: Sendable {
             thread.end(transfer)
         }
         return HTTPAnswer(
-            status: head.status, reason: head.reason, headers: head.headers, body: HTTPPieces(owner: owner))
+            url: request.url, status: head.status, reason: head.reason, headers: head.headers,
+            body: HTTPPieces(owner: owner))
     }
 
     /// Gives the bytes of a body as the connection takes them, until there is an answer.

@@ -9,6 +9,10 @@ package struct HTTPRequest: Sendable {
     package var trust: HTTPTrust
     /// Say that gzip is understood, and undo it; what is encoded otherwise comes as it is.
     package var acceptsGzip = false
+    /// Whether `HTTPClient.send` follows redirects, or returns them.
+    package var followsRedirects = true
+    /// Whether the server may have to fetch or store a large blob before it responds; see `HTTPLimits.blob`.
+    package var transfersBlob = false
     /// Told when the other side keeps the request waiting, and when that is over.
     package var waiting: Notice?
 
@@ -27,6 +31,25 @@ package struct HTTPRequest: Sendable {
     package mutating func set(_ name: String, _ value: String) {
         headers.removeAll { $0.name.lowercased() == name.lowercased() }
         headers.append((name, value))
+    }
+
+    /// The request that follows a redirect; nil when `answer` is none.
+    ///
+    /// Credentials do not go to another origin.
+    package func redirected(by answer: HTTPAnswer) throws(HTTPFailure) -> HTTPRequest? {
+        guard [301, 302, 303, 307, 308].contains(answer.status), let location = answer.header("Location") else {
+            return nil
+        }
+        guard let old = HTTPAddress(answer.url), let new = HTTPAddress(location, relativeTo: answer.url) else {
+            throw HTTPFailure(.request, "it redirects to a malformed URL")
+        }
+        var next = self
+        next.url = new.url
+        if answer.status == 303, method != "HEAD" { (next.method, next.body) = ("GET", nil) }
+        if !new.hasOrigin(of: old) {
+            next.headers.removeAll { ["authorization", "cookie", "host"].contains($0.name.lowercased()) }
+        }
+        return next
     }
 }
 
@@ -61,29 +84,36 @@ package struct HTTPTrust: Sendable, Hashable {
     package init() {}
 }
 
-/// How long the other side may keep a request waiting.
-package struct HTTPLimits: Sendable {
+/// Timeouts, retries and other bounds of outgoing requests (`[http-client]` in the configuration file).
+package struct HTTPLimits: Sendable, Hashable {
+    /// Redirects that one request follows.
+    package static let redirectsMax = 10
+
     /// From the look-up of the name to the end of the TLS handshake.
     package var connect: Duration
     /// From the request to the first byte of its answer.
     package var answer: Duration
     /// Between two pieces of a body, either way.
     package var silence: Duration
+    /// Replaces both, until the first byte of the response body, for a request that transfers a blob.
+    package var blob = Duration.seconds(600)
+    /// The sum of the delays between the attempts of one operation; zero disables retries.
+    package var retry = Duration.seconds(30)
+    /// The first of these delays; each further one doubles.
+    package var retryDelay = Duration.milliseconds(250)
     /// Wait after which `HTTPRequest.waiting` is told.
     package var notice: Duration
-    package var redirectsMax: Int
     /// Connections to one host; further requests wait for one of them.
     package var connectionsPerHostMax: Int
 
     package init(
         connect: Duration = .seconds(15), answer: Duration = .seconds(30), silence: Duration = .seconds(30),
-        notice: Duration = .seconds(3), redirectsMax: Int = 10, connectionsPerHostMax: Int = 16
+        notice: Duration = .seconds(3), connectionsPerHostMax: Int = 16
     ) {
         self.connect = connect
         self.answer = answer
         self.silence = silence
         self.notice = notice
-        self.redirectsMax = redirectsMax
         self.connectionsPerHostMax = connectionsPerHostMax
     }
 }
@@ -106,9 +136,19 @@ package struct HTTPFailure: Error, Sendable, Hashable, CustomStringConvertible {
     package var kind: Kind
     /// What happened, without the address.
     package var description: String
+    /// Nil when the same request would fail again.
+    package var retryReason: RetryReason?
 
-    package init(_ kind: Kind, _ description: String) {
+    package init(_ kind: Kind, _ description: String, retryReason: RetryReason? = nil) {
         self.kind = kind
         self.description = description
+        let usual: RetryReason? =
+            switch kind {
+            case .connect: .unreachable
+            case .silent: .timeout
+            case .broken: .serverError(retryAfter: nil)
+            case .tls, .request: nil
+            }
+        self.retryReason = retryReason ?? usual
     }
 }

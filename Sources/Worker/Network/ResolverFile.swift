@@ -12,6 +12,21 @@ package struct ResolverFile {
 
     package var nameServers: [String] { text.split(separator: "\n").compactMap(Self.nameServer) }
 
+    /// The file with the name servers, search domains and options of `settings` in place of its own.
+    package func overridden(by settings: DNSSettings) -> ResolverFile {
+        guard settings != DNSSettings() else { return self }
+        var lines = text.split(whereSeparator: \.isNewline).map(String.init)
+        func replace(_ keywords: [Substring], with values: [String]) {
+            guard values.contains(where: { !$0.isEmpty }) else { return }
+            lines.removeAll { keywords.contains($0.split(whereSeparator: \.isWhitespace).first ?? "") }
+            lines += values.map { "\(keywords[0]) \($0)" }
+        }
+        replace(["nameserver"], with: settings.nameServers)
+        replace(["search", "domain"], with: [settings.searchDomains.joined(separator: " ")])
+        replace(["options"], with: [settings.options.joined(separator: " ")])
+        return ResolverFile(lines.joined(separator: "\n") + "\n")
+    }
+
     /// The file with another address for each server that only this machine reaches; nil leaves a server out.
     package func replacingLocalServers(_ replace: (String) throws -> String?) rethrows -> String {
         try text.split(separator: "\n", omittingEmptySubsequences: false).compactMap { line in

@@ -15,6 +15,8 @@ package struct StepNetworkSettings: Sendable {
     package var mode: StepNetworkMode
     /// Where steps have their addresses; nil takes a range that the machine has no other use for.
     package var range: AddressBlock?
+    /// Changes to the `/etc/resolv.conf` of steps.
+    package var dns = DNSSettings()
     /// Hears what an operator should know: why steps have no network, what was changed for it.
     package var notice: @Sendable (String) -> Void
 

@@ -78,7 +78,7 @@ final class StepRouter: Sendable {
         _ settings: StepNetworkSettings, root: String, host: NetworkNamespace, ip: NetworkTool
     ) throws -> (NetworkNamespace, RouterScripts) {
         let machine = MachineNetwork.current()
-        let resolvers = ResolverFile.ofTheMachine.nameServers
+        let resolvers = ResolverFile.ofTheMachine.overridden(by: settings.dns).nameServers
         let hasIPv6 = MachineNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
         var failure: any Error = OperationError.unsupported("the machine has routes to all of \(ranges.count) ranges")
         for attempt in 0..<attemptsMax {

@@ -19,9 +19,9 @@ enum NetworkFiles {
         try RunDirectory.write([], to: "\(directory)/resolv.conf", mode: 0o644)
     }
 
-    /// The machine's own file; with a network of its own a step asks the router where it can't ask the server itself.
-    static func writeResolver(into directory: String, _ connection: StepNetworks.Connection) throws {
-        let machine = ResolverFile.ofTheMachine
+    /// The machine's file with the node's `[dns]` settings; a step asks its router where it can't reach a server itself.
+    static func writeResolver(into directory: String, _ connection: StepNetworks.Connection, dns: DNSSettings) throws {
+        let machine = ResolverFile.ofTheMachine.overridden(by: dns)
         let text =
             switch connection {
             case .own(_, let router): try machine.replacingLocalServers(router.nameServer)

@@ -274,7 +274,7 @@ package final class StepExecutor: Sendable {
         groups: ControlGroups, place: StepPlace?
     ) throws -> ContainerRun {
         try admitWithoutRoot(specification, runtime, groups)
-        try NetworkFiles.writeResolver(into: bundle, specification.network)
+        try NetworkFiles.writeResolver(into: bundle, specification.network, dns: configuration.network.dns)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         return ContainerRun(
             runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,

@@ -3,7 +3,7 @@ internal import GRPCCore
 
 /// Hands registry logins to the node that pulls or pushes (`Auth.Credentials`).
 ///
-/// Token exchange is left to the node: only `Credentials` is announced.
+/// Token exchange is left to the node: `FetchToken` only returns a configured `registrytoken`.
 struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     let config: DockerConfig
 
@@ -23,7 +23,12 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
 
     func fetchToken(
         request: Moby_Filesync_V1_FetchTokenRequest, context: ServerContext
-    ) async throws -> Moby_Filesync_V1_FetchTokenResponse { throw Self.notOffered }
+    ) async throws -> Moby_Filesync_V1_FetchTokenResponse {
+        guard let token = config.registryToken(forHost: request.host) else { throw Self.notOffered }
+        var response = Moby_Filesync_V1_FetchTokenResponse()
+        response.token = token
+        return response
+    }
 
     func getTokenAuthority(
         request: Moby_Filesync_V1_GetTokenAuthorityRequest, context: ServerContext

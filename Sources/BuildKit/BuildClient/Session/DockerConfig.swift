@@ -24,6 +24,7 @@ package struct DockerConfig: Sendable, Hashable {
         var username: String?
         var password: String?
         var identitytoken: String?
+        var registrytoken: String?
     }
 
     private struct HelperAnswer: Decodable {
@@ -37,6 +38,7 @@ package struct DockerConfig: Sendable, Hashable {
     private static let hubKey = "https://index.docker.io/v1/"
 
     private var logins: [String: Login] = [:]
+    private var registryTokens: [String: String] = [:]
     private var helpers: [String: String] = [:]
     private var store: String?
 
@@ -62,6 +64,7 @@ package struct DockerConfig: Sendable, Hashable {
         helpers = file.credHelpers ?? [:]
         for (key, entry) in file.auths ?? [:] {
             if let login = try Self.login(entry, key: key, path: path) { logins[Self.host(of: key)] = login }
+            if let token = entry.registrytoken, !token.isEmpty { registryTokens[Self.host(of: key)] = token }
         }
     }
 
@@ -99,6 +102,9 @@ package struct DockerConfig: Sendable, Hashable {
         if let helper, let login = try await Self.ask(helper, server) { return login }
         return logins[name]
     }
+
+    /// The bearer token that is configured for a registry host (`registrytoken`), if any.
+    package func registryToken(forHost host: String) -> String? { registryTokens[Self.host(of: host)] }
 
     /// Runs `docker-credential-NAME get`; nil when it knows no login for the server.
     private static func ask(_ helper: String, _ server: String) async throws(DockerConfigError) -> Login? {

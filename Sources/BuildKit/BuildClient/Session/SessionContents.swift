@@ -2,7 +2,9 @@ internal import GRPCCore
 
 /// Which services a build's session has, and how the node is told.
 struct SessionContents {
-    private(set) var methods = ["/grpc.health.v1.Health/Check", "/moby.filesync.v1.Auth/Credentials"]
+    private(set) var methods = [
+        "/grpc.health.v1.Health/Check", "/moby.filesync.v1.Auth/Credentials", "/moby.filesync.v1.Auth/FetchToken",
+    ]
     private(set) var services: [any RegistrableRPCService]
 
     init(_ request: BuildRequest) {

@@ -50,6 +50,33 @@ extension TunneledSession {
         }
     }
 
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard serves("/moby.filesync.v1.Auth/FetchToken") else { return nil }
+        let what = "a token for \(request.host)"
+        do {
+            // With BUILDKIT_NO_CLIENT_TOKEN a client refuses this call, not FetchToken. The key itself is not needed.
+            if serves("/moby.filesync.v1.Auth/GetTokenAuthority") {
+                let _: Moby_Filesync_V1_GetTokenAuthorityResponse = try await answer(
+                    Moby_Filesync_V1_Auth.Method.GetTokenAuthority.descriptor,
+                    Moby_Filesync_V1_GetTokenAuthorityRequest.with { $0.host = request.host }, for: what)
+            }
+            let message = Moby_Filesync_V1_FetchTokenRequest.with {
+                $0.clientID = "peerbuild"
+                $0.host = request.host
+                $0.realm = request.realm
+                $0.service = request.service
+                $0.scopes = request.scopes
+            }
+            let answer: Moby_Filesync_V1_FetchTokenResponse = try await answer(
+                Moby_Filesync_V1_Auth.Method.FetchToken.descriptor, message, for: what)
+            return RegistryToken(text: answer.token, lifetimeSeconds: answer.expiresIn)
+        } catch let error as RPCError where error.code == .unimplemented || error.code == .unavailable {
+            return nil
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+
     func hasSSHAgent(_ id: String) async throws -> Bool {
         guard serves("/moby.sshforward.v1.SSH/CheckAgent") else { return false }
         do {

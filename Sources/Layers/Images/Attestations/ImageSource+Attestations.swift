@@ -39,12 +39,17 @@ extension ImageSource {
                 return AttestationChain.Blob(descriptor: descriptor, bytes: bytes)
             }
             let top = try await read(root)
-            let index = try Self.decode(ImageIndex.self, top, of: reference)
+            var indexes = [top]
+            let index = try await Self.decode(ImageIndex.self, top, of: reference).flattened(for: platform) {
+                let nested = try await read($0)
+                indexes.append(nested)
+                return try Self.decode(ImageIndex.self, nested, of: reference)
+            }
             guard let image = index.manifest(for: platform) else {
                 throw ImageError.noPlatform(reference.description, platform, offered: index.platforms)
             }
             var chain = AttestationChain(root: root.digest, image: image.digest)
-            chain.blobs = [top]
+            chain.blobs = indexes
             var attestations = AttestationManifest.entry(about: image.digest, in: index)
             if attestations == nil, AttestationManifest.isApart(from: index) {
                 attestations = try await access.repository.referrers(of: image.digest)

@@ -16,6 +16,7 @@ package final class HTTPSource: Sendable {
     private static let hashedAtOnceMax = 1 << 20
 
     private let client: HTTPClient
+    private let limits: HTTPLimits
     private let content: ContentStore
     private let snapshots: SnapshotStore
     private let cache: HTTPCache
@@ -29,6 +30,7 @@ package final class HTTPSource: Sendable {
         self.content = content
         self.snapshots = snapshots
         cache = try HTTPCache(directory: cacheDirectory)
+        self.limits = limits
         client = HTTPClient(limits: limits)
     }
 
@@ -190,7 +192,7 @@ package final class HTTPSource: Sendable {
         let answer: HTTPAnswer
         do {
             answer = try await client.send(request)
-        } catch let failure as HTTPFailure where [.broken, .silent].contains(failure.kind) {
+        } catch let failure as HTTPFailure where failure.retryReason != nil && failure.retryReason != .unknownHost {
             return false
         }
         guard let current = answer.header("ETag") else { return answer.status == 304 }
@@ -199,22 +201,6 @@ package final class HTTPSource: Sendable {
 
     /// An entity tag without its mark of weakness, which a server may add when it compresses.
     private static func opaque(_ tag: String) -> Substring { tag.hasPrefix("W/") ? tag.dropFirst(2) : tag[...] }
-
-    /// The first answer that is more than a request to come again.
-    private func answer(to request: HTTPRequest) async throws -> HTTPAnswer {
-        var retry = HTTPRetry()
-        while true {
-            let answer = try await client.send(request)
-            let now = UnixTime.now() / 1_000_000_000
-            guard let wait = retry.wait(after: answer.status, header: answer.header("Retry-After"), now: now) else {
-                return answer
-            }
-            let reason = "\(request.url) is busy (status \(answer.status)) and is asked again"
-            request.waiting?(reason, false)
-            try await Task.sleep(for: wait)
-            request.waiting?(reason, true)
-        }
-    }
 
     private func download(
         _ request: HTTPRequest, known: HTTPCache.Entry?, context: OperationContext
@@ -225,7 +211,25 @@ package final class HTTPSource: Sendable {
         } else if let time = known?.lastModified {
             request.set("If-Modified-Since", time)
         }
-        let answer = try await answer(to: request)
+        request.transfersBlob = true
+        var backoff = Backoff(limits)
+        let (text, notice) = ("retrying " + request.url, request.waiting)
+        while true {
+            do {
+                let answer = try await client.send(request)
+                if try await backoff.wait(after: answer.retryReason, text: text, notice: notice) { continue }
+                return try await store(answer, to: request, known: known, context: context)
+            } catch let failure as HTTPFailure {
+                guard try await backoff.wait(after: failure.retryReason, text: text, notice: notice) else {
+                    throw failure
+                }
+            }
+        }
+    }
+
+    private func store(
+        _ answer: HTTPAnswer, to request: HTTPRequest, known: HTTPCache.Entry?, context: OperationContext
+    ) async throws -> HTTPCache.Entry {
         if answer.status == 304, let known { return known }
         guard (200..<300).contains(answer.status) else {
             throw HTTPSourceError.status(request.url, answer.status, answer.reason)

@@ -20,7 +20,9 @@ extension ImageExporter {
 
     /// Pushes blobs and configs, then manifests, then the root under its tag.
     func push(_ image: AssembledImage, to name: Reference, isInsecure: Bool, byDigest: Bool) async throws {
-        let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure)
+        let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure) {
+            [progress] text, isOver in progress(text, "waiting", 0, 0, isOver)
+        }
         do {
             progress("pushing layers", "", 0, 0, false)
             let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in

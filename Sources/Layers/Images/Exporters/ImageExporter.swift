@@ -59,6 +59,10 @@ package struct ImageExporter: Sendable {
         }
         let usesOCITypes = try input.flag("oci-mediatypes", default: true)
         let compression = try LayerCompression(attributes: input.attributes)
+        guard usesOCITypes || compression.algorithm != .estargz else {
+            throw ExportError.unsupported(
+                "exporter option \"compression=estargz\" conflicts with \"oci-mediatypes=false\"; remove one of them")
+        }
         let packer = LayerPacker(
             content: content, snapshots: snapshots, index: index, compression: compression,
             isForced: try input.flag("force-compression", default: false),

@@ -1,15 +1,17 @@
-internal import OCI
+package import OCI
 
 /// How the layers of an exported image are packed (exporter attributes `compression` and `compression-level`).
 package struct LayerCompression: Sendable, Hashable {
     package enum Algorithm: String, Sendable, Hashable {
         case uncompressed
         case gzip
+        /// gzip with a table of contents, for lazy pulling.
+        case estargz
         case zstd
     }
 
     package var algorithm: Algorithm
-    /// 0...9 for gzip, 0 stores; 0...22 for zstd, 0 is its default; ignored for uncompressed.
+    /// 0...9 for gzip and estargz, 0 stores; 0...22 for zstd, 0 is its default; ignored for uncompressed.
     package var level: Int
 
     /// libdeflate's 4 packs programs as small as BuildKit's default does, in two thirds of the time of its own 6.
@@ -20,7 +22,7 @@ package struct LayerCompression: Sendable, Hashable {
         self.algorithm = algorithm
         switch algorithm {
         case .uncompressed: self.level = 0
-        case .gzip: self.level = level ?? Self.gzipLevel
+        case .gzip, .estargz: self.level = level ?? Self.gzipLevel
         case .zstd: self.level = level ?? Self.zstdLevel
         }
     }
@@ -29,7 +31,7 @@ package struct LayerCompression: Sendable, Hashable {
     package init(attributes: [String: String]) throws(ExportError) {
         let name = attributes["compression"] ?? "gzip"
         guard let algorithm = Algorithm(rawValue: name) else {
-            throw .attribute("compression", name, "use uncompressed, gzip or zstd")
+            throw .attribute("compression", name, "use uncompressed, gzip, estargz or zstd")
         }
         guard let text = attributes["compression-level"] else {
             self.init(algorithm)
@@ -47,9 +49,17 @@ package struct LayerCompression: Sendable, Hashable {
     package func mediaType(oci: Bool) -> String {
         switch algorithm {
         case .uncompressed: oci ? MediaType.ociLayer : MediaType.dockerLayer
-        case .gzip: oci ? MediaType.ociLayerGzip : MediaType.dockerLayerGzip
+        case .gzip, .estargz: oci ? MediaType.ociLayerGzip : MediaType.dockerLayerGzip
         case .zstd: oci ? MediaType.ociLayerZstd : MediaType.dockerLayerZstd
         }
+    }
+
+    /// How a layer is packed; nil for a blob that is no layer.
+    ///
+    /// Only an annotation tells eStargz from gzip.
+    package static func algorithm(of blob: Descriptor) -> Algorithm? {
+        let algorithm = Self.algorithm(ofMediaType: blob.mediaType)
+        return algorithm == .gzip && !EStargzWriter.annotations(of: blob).isEmpty ? .estargz : algorithm
     }
 
     /// What the media type of a layer says about its packing; nil for types that are no layers.

@@ -60,26 +60,40 @@ struct LayerPacker: Sendable {
             try index.remember(made, for: layer.id, compression, epoch: epoch)
         }
         made.blob = withTypeOfImage(made.blob)
-        if let epoch { made.blob.annotations = [Self.epochAnnotation: "\(epoch)"] }
+        if let epoch {
+            made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
+        }
         return Packed(blob: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
     }
 
     private func isKept(_ blob: Descriptor) -> Bool {
-        !isForced || LayerCompression.algorithm(ofMediaType: blob.mediaType) == compression.algorithm
+        !isForced || LayerCompression.algorithm(of: blob) == compression.algorithm
     }
 
     private func archive(_ layer: Digest, _ epoch: Int64?) throws -> LayerBlobIndex.Packed {
         let writer = try content.ingest()
         defer { writer.abort() }
-        var compressor = try StreamCompressor(compression)
-        let diffID = try LayerArchives(of: snapshots).exportTar(layer, latest: epoch) { bytes in
-            try compressor.write(bytes) { try writer.write($0) }
+        let archives = LayerArchives(of: snapshots)
+        let diffID: Digest
+        var annotations: [String: String]?
+        if compression.algorithm == .estargz {
+            let estargz = EStargzWriter(level: compression.level) { try writer.write($0) }
+            _ = try archives.exportTar(layer, latest: epoch, to: estargz.write, headerWritten: estargz.begin)
+            let result = try estargz.finish()
+            diffID = result.diffID
+            annotations = result.annotations
+        } else {
+            var compressor = try StreamCompressor(compression)
+            diffID = try archives.exportTar(layer, latest: epoch) { bytes in
+                try compressor.write(bytes) { try writer.write($0) }
+            }
+            try compressor.finish { try writer.write($0) }
         }
-        try compressor.finish { try writer.write($0) }
         let size = writer.written
-        let digest = try writer.commit()
-        return LayerBlobIndex.Packed(
-            diffID: diffID, blob: Descriptor(mediaType: compression.mediaType(oci: true), digest: digest, size: size))
+        let blob = Descriptor(
+            mediaType: compression.mediaType(oci: true), digest: try writer.commit(), size: size,
+            annotations: annotations)
+        return LayerBlobIndex.Packed(diffID: diffID, blob: blob)
     }
 
     /// The blob without what is only known here, typed as the other parts of the image.
@@ -97,7 +111,9 @@ struct LayerPacker: Sendable {
             }
             type = compression.mediaType(oci: usesOCITypes)
         }
-        return Descriptor(mediaType: type, digest: blob.digest, size: blob.size)
+        let annotations = usesOCITypes ? EStargzWriter.annotations(of: blob) : [:]
+        return Descriptor(
+            mediaType: type, digest: blob.digest, size: blob.size, annotations: annotations.isEmpty ? nil : annotations)
     }
 
     /// When the layer was made: the time of its step, which travels with it; else that of its newest file, which follows

@@ -43,6 +43,7 @@ struct StreamCompressor: ~Copyable {
         switch compression.algorithm {
         case .uncompressed: return .none
         case .gzip: return .gzip(GzipWriter(level: compression.level))
+        case .estargz: throw .compression("estargz needs the members of the archive, not only its bytes")
         case .zstd:
             guard let context = ZSTD_createCCtx() else { throw .compression("no memory for zstd") }
             ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, CInt(compression.level))

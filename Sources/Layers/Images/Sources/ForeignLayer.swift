@@ -37,7 +37,7 @@ extension LayerCompression {
     func foreignMediaType(oci: Bool) -> String? {
         switch algorithm {
         case .uncompressed: oci ? MediaType.ociNondistributableLayer : MediaType.dockerForeignLayer
-        case .gzip: oci ? MediaType.ociNondistributableLayerGzip : MediaType.dockerForeignLayerGzip
+        case .gzip, .estargz: oci ? MediaType.ociNondistributableLayerGzip : MediaType.dockerForeignLayerGzip
         case .zstd: oci ? MediaType.ociNondistributableLayerZstd : nil
         }
     }

@@ -49,15 +49,17 @@ package struct ImageLoader: Sendable {
         var descriptor = root
         var bytes = try await document(descriptor, from: provider)
         if try Self.isIndex(bytes, descriptor, provider) {
-            let index = try Self.decode(ImageIndex.self, bytes, descriptor, provider)
-            try Self.checkSizes(index.manifests, in: descriptor, provider)
+            let index = try await Self.decodeIndex(bytes, descriptor, provider).flattened(for: platform) { nested in
+                try Self.decodeIndex(await document(nested, from: provider), nested, provider)
+            }
             guard let chosen = index.manifest(for: platform) else {
                 throw ImageError.noPlatform(provider.name, platform, offered: index.platforms)
             }
             descriptor = chosen
             bytes = try await document(descriptor, from: provider)
             guard try !Self.isIndex(bytes, descriptor, provider) else {
-                throw ImageError.malformed(provider.name, descriptor.digest, "an index inside of an index")
+                throw ImageError.malformed(
+                    provider.name, descriptor.digest, "an index that is nested too deeply, or is listed as a manifest")
             }
         }
         let manifest = try Self.decode(ImageManifest.self, bytes, descriptor, provider)
@@ -67,6 +69,17 @@ package struct ImageLoader: Sendable {
         }
         let config = try await document(manifest.config, from: provider)
         return Loaded(manifestDigest: descriptor.digest, manifest: manifest, config: config)
+    }
+
+    private static func decodeIndex(
+        _ bytes: [UInt8], _ descriptor: Descriptor, _ provider: any BlobProvider
+    ) throws -> ImageIndex {
+        guard try isIndex(bytes, descriptor, provider) else {
+            throw ImageError.malformed(provider.name, descriptor.digest, "a manifest that is listed as an index")
+        }
+        let index = try decode(ImageIndex.self, bytes, descriptor, provider)
+        try checkSizes(index.manifests, in: descriptor, provider)
+        return index
     }
 
     /// Only what tells an index from a manifest.
@@ -252,6 +265,7 @@ package struct ImageLoader: Sendable {
 
     private func named(_ blob: Descriptor, by provider: any BlobProvider) -> Descriptor {
         let annotations = provider.layerAnnotations.merging(ForeignLayer.annotations(of: blob)) { own, _ in own }
+            .merging(EStargzWriter.annotations(of: blob)) { own, _ in own }
         return Descriptor(
             mediaType: blob.mediaType, digest: blob.digest, size: blob.size,
             annotations: annotations.isEmpty ? nil : annotations)

@@ -59,8 +59,11 @@ package final class ImageSource: Sendable {
     }
 
     /// Whether `credentials` have a login for the reference's registry or one of its mirrors.
+    ///
+    /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
     package func hasLogin(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
-        try await !access(reference, credentials) { _, _, _, _, _ in }.logins().isEmpty
+        if await resolutions.isPrivate(reference) { return true }
+        return try await !access(reference, credentials) { _, _, _, _, _ in }.logins().isEmpty
     }
 
     /// Brings one blob of a repository, as the session may have it, into the content store.

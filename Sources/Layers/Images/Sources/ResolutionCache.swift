@@ -44,7 +44,10 @@ package actor ResolutionCache {
         newest(reference, logins)?.descriptor
     }
 
-    /// The same, if it still counts in place of the registry's present word.
+    /// Whether the reference has been resolved, but never anonymously.
+    func isPrivate(_ reference: Reference) -> Bool { answers[reference] != nil && newest(reference, []) == nil }
+
+    /// What `known` returns, if it still counts in place of the registry's present word.
     package func recent(_ reference: Reference, to logins: Set<LoginMark>) -> RecentResolution? {
         guard let known = newest(reference, logins) else { return nil }
         let age = known.at.duration(to: .now)

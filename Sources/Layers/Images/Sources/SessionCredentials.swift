@@ -13,4 +13,9 @@ package struct SessionCredentials: CredentialSource {
         guard let found = try await services?.credentials(forHost: host) else { return nil }
         return RegistryLogin(username: found.username, secret: found.secret)
     }
+
+    /// Asks the client's session.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await services?.registryToken(for: request)
+    }
 }

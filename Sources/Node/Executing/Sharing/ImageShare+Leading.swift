@@ -199,9 +199,14 @@ extension ImageShare {
                 let login = givesLogins ? try await source.credentials.login(forHost: host) : nil
                 let answer = login.map { ShareMessage.Login(username: $0.username, secret: $0.secret) }
                 try await stream.send(ShareMessage.login(answer).encoded)
+            case .wantToken(let request):
+                logins += 1
+                guard logins <= Self.loginsMax else { throw ShareError.malformed("too many requests for tokens") }
+                let token = givesLogins ? try await source.credentials.token(for: request) : nil
+                try await stream.send(ShareMessage.token(token).encoded)
             case .end: return
             case .refused(let why): throw ShareError.refused(why)
-            case .ask, .login, .askResolution, .resolution: throw ShareError.malformed("a message out of turn")
+            case .ask, .login, .token, .askResolution, .resolution: throw ShareError.malformed("a message out of turn")
             }
         }
     }

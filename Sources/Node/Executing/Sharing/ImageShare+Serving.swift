@@ -135,11 +135,22 @@ private struct AskersCredentials: CredentialSource {
     let stream: any PeerStream
 
     func login(forHost host: String) async throws -> RegistryLogin? {
-        try await stream.send(ShareMessage.wantLogin(host: host).encoded)
-        guard let bytes = try await stream.receive() else { throw ShareError.ended }
-        guard case .login(let login) = try ShareMessage(decoding: bytes) else {
+        guard case .login(let login) = try await reply(to: .wantLogin(host: host)) else {
             throw ShareError.malformed("no login when it was asked for one")
         }
         return login.map { RegistryLogin(username: $0.username, secret: $0.secret) }
+    }
+
+    func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard case .token(let token) = try await reply(to: .wantToken(request)) else {
+            throw ShareError.malformed("no token when it was asked for one")
+        }
+        return token
+    }
+
+    private func reply(to message: ShareMessage) async throws -> ShareMessage {
+        try await stream.send(message.encoded)
+        guard let bytes = try await stream.receive() else { throw ShareError.ended }
+        return try ShareMessage(decoding: bytes)
     }
 }

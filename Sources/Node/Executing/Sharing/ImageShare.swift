@@ -22,8 +22,8 @@ package final class ImageShare: ImageSharing {
     ///
     /// Two nodes with other views of the cluster may wait for each other: this is the end of it.
     static let followLimit = Duration.seconds(6)
-    /// Logins that an owner may ask of an asker for one blob: its own host and a token server, with some to spare.
-    static let loginsMax = 8
+    /// Logins and tokens that an owner may request for one blob: a few for each mirror and each retry.
+    static let loginsMax = 64
     /// Blobs that are on their way at once; more are refused to peers.
     static let flightsMax = 256
 

@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import OCI
+internal import Ports
 
 /// What nodes say to each other on an `image` stream.
 ///
@@ -13,6 +14,10 @@ enum ShareMessage: Equatable {
     case wantLogin(host: String)
     /// nil is anonymous.
     case login(Login?)
+    /// The answerer needs a token from the requester's client.
+    case wantToken(RegistryTokenRequest)
+    /// nil when the client provides none.
+    case token(RegistryToken?)
     /// The answerer is at it and has no bytes yet.
     case waiting
     case bytes([UInt8])
@@ -51,6 +56,7 @@ enum ShareMessage: Equatable {
     private enum Kind: UInt8 {
         case ask = 1
         case refused, wantLogin, anonymous, login, waiting, bytes, end, askResolution, resolution
+        case wantToken, noToken, token
     }
 
     var encoded: [UInt8] {
@@ -74,6 +80,16 @@ enum ShareMessage: Equatable {
             begin(.login)
             writer.appendBlock(login.username.utf8)
             writer.appendBlock(login.secret.utf8)
+        case .wantToken(let request):
+            begin(.wantToken)
+            for text in [request.host, request.realm, request.service, request.scopes.joined(separator: " ")] {
+                writer.appendBlock(text.utf8)
+            }
+        case .token(nil): begin(.noToken)
+        case .token(let token?):
+            begin(.token)
+            writer.appendBlock(token.text.utf8)
+            writer.append(UInt32(clamping: token.lifetimeSeconds))
         case .waiting: begin(.waiting)
         case .bytes(let bytes):
             begin(.bytes)
@@ -108,6 +124,16 @@ enum ShareMessage: Equatable {
         case .login:
             self = .login(
                 Login(username: try Self.secret(&reader, "user name"), secret: try Self.secret(&reader, "secret")))
+        case .wantToken:
+            self = .wantToken(
+                RegistryTokenRequest(
+                    host: try Self.secret(&reader, "host"), realm: try Self.secret(&reader, "realm"),
+                    service: try Self.secret(&reader, "service"),
+                    scopes: try Self.secret(&reader, "scopes").split(separator: " ").map(String.init)))
+        case .noToken: self = .token(nil)
+        case .token:
+            let text = try Self.secret(&reader, "token")
+            self = .token(RegistryToken(text: text, lifetimeSeconds: Int64(try reader.read(UInt32.self))))
         case .waiting: self = .waiting
         case .bytes:
             guard reader.remaining <= Self.payloadBytesMax else { throw .outOfRange(field: "bytes") }

@@ -142,9 +142,7 @@ struct CacheExport: Sendable {
         for index in entries.indices {
             let layers = entries[index].outside.values.flatMap(\.layers)
             guard
-                layers.contains(where: {
-                    LayerCompression.algorithm(ofMediaType: $0.mediaType) != compression.algorithm
-                })
+                layers.contains(where: { LayerCompression.algorithm(of: $0) != compression.algorithm })
             else { continue }
             let view = entries[index].view
             entries[index].outside = [:]

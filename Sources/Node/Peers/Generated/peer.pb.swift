@@ -1117,6 +1117,14 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     set {ask = .directoryOutput(newValue)}
   }
 
+  package var registryToken: Peerbuild_Peer_V1_RegistryTokenRequest {
+    get {
+      if case .registryToken(let v)? = ask {return v}
+      return Peerbuild_Peer_V1_RegistryTokenRequest()
+    }
+    set {ask = .registryToken(newValue)}
+  }
+
   /// What the exporter tells the client beside its output.
   package var metadata: Dictionary<String,String> = [:]
 
@@ -1132,6 +1140,7 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     /// fsutil both ways. A reply ends it.
     case fileOutput(UInt32)
     case directoryOutput(UInt32)
+    case registryToken(Peerbuild_Peer_V1_RegistryTokenRequest)
 
   }
 
@@ -1152,6 +1161,29 @@ package nonisolated struct Peerbuild_Peer_V1_SessionReply: Sendable {
   package var password: String = String()
 
   package var error: String = String()
+
+  package var token: String = String()
+
+  package var tokenLifetimeSeconds: Int64 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// The bearer challenge of a registry.
+package nonisolated struct Peerbuild_Peer_V1_RegistryTokenRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var host: String = String()
+
+  package var realm: String = String()
+
+  package var service: String = String()
+
+  package var scopes: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -3555,7 +3587,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0\u{4}M\u{1}registry_token\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3613,6 +3645,19 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
         }
       }()
       case 8: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.metadata) }()
+      case 85: try {
+        var v: Peerbuild_Peer_V1_RegistryTokenRequest?
+        var hadOneofValue = false
+        if let current = self.ask {
+          hadOneofValue = true
+          if case .registryToken(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.ask = .registryToken(v)
+        }
+      }()
       default: break
       }
     }
@@ -3651,11 +3696,14 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
       guard case .directoryOutput(let v)? = self.ask else { preconditionFailure() }
       try visitor.visitSingularUInt32Field(value: v, fieldNumber: 7)
     }()
-    case nil: break
+    default: break
     }
     if !self.metadata.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.metadata, fieldNumber: 8)
     }
+    try { if case .registryToken(let v)? = self.ask {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 85)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3670,7 +3718,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionReply"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}found\0\u{1}secret\0\u{1}username\0\u{1}password\0\u{1}error\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}found\0\u{1}secret\0\u{1}username\0\u{1}password\0\u{1}error\0\u{2}P\u{1}token\0\u{3}token_lifetime_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3683,6 +3731,8 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
       case 3: try { try decoder.decodeSingularStringField(value: &self.username) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.password) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.error) }()
+      case 85: try { try decoder.decodeSingularStringField(value: &self.token) }()
+      case 86: try { try decoder.decodeSingularInt64Field(value: &self.tokenLifetimeSeconds) }()
       default: break
       }
     }
@@ -3704,6 +3754,12 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
     if !self.error.isEmpty {
       try visitor.visitSingularStringField(value: self.error, fieldNumber: 5)
     }
+    if !self.token.isEmpty {
+      try visitor.visitSingularStringField(value: self.token, fieldNumber: 85)
+    }
+    if self.tokenLifetimeSeconds != 0 {
+      try visitor.visitSingularInt64Field(value: self.tokenLifetimeSeconds, fieldNumber: 86)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3713,6 +3769,53 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
     if lhs.username != rhs.username {return false}
     if lhs.password != rhs.password {return false}
     if lhs.error != rhs.error {return false}
+    if lhs.token != rhs.token {return false}
+    if lhs.tokenLifetimeSeconds != rhs.tokenLifetimeSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_RegistryTokenRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RegistryTokenRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}host\0\u{1}realm\0\u{1}service\0\u{1}scopes\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.host) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.realm) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.service) }()
+      case 4: try { try decoder.decodeRepeatedStringField(value: &self.scopes) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.host.isEmpty {
+      try visitor.visitSingularStringField(value: self.host, fieldNumber: 1)
+    }
+    if !self.realm.isEmpty {
+      try visitor.visitSingularStringField(value: self.realm, fieldNumber: 2)
+    }
+    if !self.service.isEmpty {
+      try visitor.visitSingularStringField(value: self.service, fieldNumber: 3)
+    }
+    if !self.scopes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.scopes, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_RegistryTokenRequest, rhs: Peerbuild_Peer_V1_RegistryTokenRequest) -> Bool {
+    if lhs.host != rhs.host {return false}
+    if lhs.realm != rhs.realm {return false}
+    if lhs.service != rhs.service {return false}
+    if lhs.scopes != rhs.scopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -1,0 +1,45 @@
+internal import CCurl
+
+/// A URL as libcurl parses it, so that decisions about a host concern the host that is contacted.
+package struct HTTPAddress: Sendable, Hashable {
+    /// The whole URL.
+    package let url: String
+    /// In lower case, without `://`.
+    package let scheme: String
+    /// In lower case; an IPv6 address is in brackets.
+    package let host: String
+    /// Nil when the URL names no port.
+    package let port: String?
+
+    /// Parses `url`, relative to `base` if there is one; nil when it is malformed.
+    package init?(_ url: String, relativeTo base: String? = nil) {
+        guard let handle = curl_url() else { return nil }
+        defer { curl_url_cleanup(handle) }
+        if let base, curl_url_set(handle, CURLUPART_URL, base, 0) != CURLUE_OK { return nil }
+        // Servers put spaces and non-ASCII text into `Location`.
+        let flags = CURLU_NON_SUPPORT_SCHEME | (base == nil ? 0 : CURLU_URLENCODE | CURLU_ALLOW_SPACE)
+        guard curl_url_set(handle, CURLUPART_URL, url, UInt32(flags)) == CURLUE_OK else { return nil }
+        func part(_ part: CURLUPart) -> String? {
+            var text: UnsafeMutablePointer<CChar>?
+            guard curl_url_get(handle, part, &text, 0) == CURLUE_OK, let text else { return nil }
+            defer { curl_free(text) }
+            return String(cString: text)
+        }
+        guard let url = part(CURLUPART_URL), let scheme = part(CURLUPART_SCHEME), let host = part(CURLUPART_HOST)
+        else { return nil }
+        (self.url, self.scheme, self.host, port) = (url, scheme.lowercased(), host.lowercased(), part(CURLUPART_PORT))
+    }
+
+    /// `host[:port]`.
+    package var authority: String { port.map { host + ":" + $0 } ?? host }
+
+    /// `scheme://host[:port]`.
+    package var origin: String { scheme + "://" + authority }
+
+    /// The port that is contacted.
+    var effectivePort: String { port ?? (scheme == "https" ? "443" : "80") }
+
+    func hasOrigin(of other: HTTPAddress) -> Bool {
+        scheme == other.scheme && host == other.host && effectivePort == other.effectivePort
+    }
+}

@@ -1,0 +1,150 @@
+import OCI
+import Ports
+import Registry
+import RegistryFixtures
+import Synchronization
+import Testing
+
+/// The parts of token authentication that BuildKit v0.33 and containerd v2 support beyond the basic flow.
+@Suite struct TokenFlowTests {
+    private typealias Response = LoopbackHTTPServer.Response
+
+    private static let body = Array("private".utf8)
+    private static let login = RegistryLogin(username: "me", secret: "secret")
+
+    private static func challenge(
+        _ request: LoopbackHTTPServer.Request, realm: String? = nil, scope: String = ""
+    ) -> Response {
+        let realm = realm ?? "http://\(request.header("Host") ?? "")/token"
+        return Response(401, headers: [("WWW-Authenticate", #"Bearer realm="\#(realm)",scope="\#(scope)""#)])
+    }
+
+    private static func token(_ text: String) -> Response { Response(200, body: Array(#"{"token":"\#(text)"}"#.utf8)) }
+
+    private static func repository(
+        _ server: LoopbackHTTPServer, _ client: RegistryClient, _ credentials: any CredentialSource = AnonymousAccess()
+    ) throws -> Repository {
+        client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
+    }
+
+    private let client = RegistryFixture.client()
+    private let blob = RegistryFixture.blob(body)
+
+    @Test func `a token gets the scopes of every challenge`() async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            if request.target.hasPrefix("/token") { return Self.token(request.target) }
+            for name in ["company", "shared"] where request.header("Authorization")?.contains(name) != true {
+                return Self.challenge(request, scope: "repository:\(name):pull repository:app:pull")
+            }
+            return Response(200, body: Self.body)
+        }
+        let repository = try Self.repository(server, client)
+        for _ in 0..<2 { #expect(try await repository.readBlob(blob) == Self.body) }
+        let tokens = server.requests.map(\.target).filter { $0.hasPrefix("/token") }
+        let scopes = ["app", "company", "shared"].map { "scope=repository%3A\($0)%3Apull" }
+        #expect(tokens.count == 2 && tokens.last == "/token?" + scopes.joined(separator: "&"))
+        try await server.stop()
+    }
+
+    @Test func `a revoked token is replaced, and a registry that rejects all tokens is not asked forever`() async throws
+    {
+        let issued = Mutex(0)
+        let valid = Mutex(1)
+        let server = try await LoopbackHTTPServer.start { request in
+            guard request.target.hasPrefix("/token") else {
+                let isValid = request.header("Authorization") == "Bearer \(valid.withLock(\.self))"
+                return isValid ? Response(200, body: Self.body) : Self.challenge(request)
+            }
+            issued.withLock { $0 += 1 }
+            return Self.token("\(issued.withLock(\.self))")
+        }
+        let repository = try Self.repository(server, client)
+        for number in [1, 2] {
+            valid.withLock { $0 = number }
+            #expect(try await repository.readBlob(blob) == Self.body)
+        }
+        valid.withLock { $0 = 0 }
+        let error = await #expect(throws: RegistryError.self) { try await repository.readBlob(blob) }
+        #expect(error?.kind == .unauthorized)
+        #expect(issued.withLock(\.self) == 3)
+        try await server.stop()
+    }
+
+    @Test(arguments: [401, 404, 405])
+    func `a token server without GET gets the password by POST`(status: Int) async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            guard request.target.hasPrefix("/token") else {
+                return request.header("Authorization") == "Bearer good"
+                    ? Response(200, body: Self.body) : Self.challenge(request)
+            }
+            let isGrant = request.body.starts(with: "grant_type=password&username=me&password=secret&".utf8)
+            return isGrant ? Self.token("good") : Response(status)
+        }
+        let repository = try Self.repository(server, client, ClosureCredentials { _ in Self.login })
+        #expect(try await repository.readBlob(blob) == Self.body)
+        try await server.stop()
+    }
+
+    @Test func `after a redirect the other registry gets its own credentials only`() async throws {
+        let other = try await LoopbackHTTPServer.start { request in
+            if request.target.hasPrefix("/token") { return Self.token("other") }
+            return request.header("Authorization") == "Bearer other"
+                ? Response(200, body: Self.body) : Self.challenge(request, scope: "repository:moved:pull")
+        }
+        let server = try await LoopbackHTTPServer.start { request in
+            request.header("Authorization") == nil
+                ? Response(401, headers: [("WWW-Authenticate", "Basic realm=x")])
+                : Response(307, headers: [("Location", "http://\(other.host)/v2/moved/blobs/x")])
+        }
+        let credentials = ClosureCredentials {
+            $0 == other.host ? RegistryLogin(username: "o", secret: "o") : Self.login
+        }
+        #expect(try await Self.repository(server, client, credentials).readBlob(blob) == Self.body)
+        #expect(other.requests.map { $0.header("Authorization") } == [nil, "Basic bzpv", "Bearer other"])
+        for server in [server, other] { try await server.stop() }
+    }
+
+    @Test(arguments: ["401", "403", "unreachable"])
+    func `the client's token is used when the node gets none that works, and counts as credentials`(
+        failure: String
+    ) async throws {
+        let realm = failure == "unreachable" ? "http://127.0.0.1:\(try DockerRegistry.freePort())/" : nil
+        let server = try await LoopbackHTTPServer.start { request in
+            if request.target.hasPrefix("/token") { return Self.token("anonymous") }
+            switch request.header("Authorization") {
+            case "Bearer client": return Response(200, body: Self.body)
+            case "Bearer anonymous" where failure == "403": return Response(403)
+            default: return Self.challenge(request, realm: realm)
+            }
+        }
+        let asked = Mutex<[[String]]>([])
+        let source = ClosureCredentials { _ in
+            nil
+        } token: { request in
+            asked.withLock { $0.append([request.host] + request.scopes) }
+            return RegistryToken(text: "client")
+        }
+        let credentials = NotedCredentials(source)
+        let repository = try Self.repository(server, client, credentials)
+        for _ in 0..<2 { #expect(try await repository.readBlob(blob) == Self.body) }
+        #expect(asked.withLock(\.self) == [[server.host, "repository:app:pull"]])
+        #expect(credentials.marks.count == 1)
+        try await server.stop()
+    }
+
+    @Test func `a layer is uploaded when the token server refuses the scope of a mount`() async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            if request.target.hasPrefix("/token") {
+                return request.target.contains("base") ? Response(403) : Self.token("good")
+            }
+            guard request.header("Authorization") == "Bearer good" else { return Self.challenge(request) }
+            let status = ["HEAD": 404, "POST": 202, "PUT": 201][request.method] ?? 405
+            return Response(status, headers: [("Location", "/upload")])
+        }
+        let outcome = try await Self.repository(server, client).upload(blob, mountSources: ["base"]) {
+            BlobSource(Self.body)
+        }
+        #expect(outcome == .uploaded && server.requests.last?.body == Self.body)
+        try await server.stop()
+    }
+}
