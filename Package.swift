@@ -124,8 +124,9 @@ let package = Package(
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
         target("Tasks", in: "Sources/System", []),
+        target("Admission", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", []),
-        target("Wire", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
+        target("Wire", ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
         target("GossipShell", in: "Sources/Node", ["ClusterModel", "Gossip", "Wire", logging]),
         target("ContentStore", in: "Sources/Layers", ["CDeflate", "CLinux", "Files", "OCI", "Tasks"]),
         target("Archive", in: "Sources/Layers", ["CZlib", "CZstd", "OCI", "Transfer"]),
@@ -134,7 +135,7 @@ let package = Package(
             "Snapshots", in: "Sources/Layers",
             ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
-        target("HTTPServing", in: "Sources/System", ["CLinux", "CMicroHTTPD", "Tasks"]),
+        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
         target("Registry", in: "Sources/Layers", ["HTTP", "OCI", logging]),
         target(
             "Images", in: "Sources/Layers",
@@ -155,7 +156,9 @@ let package = Package(
             ]),
         target("ClientProtocol", in: "Sources/BuildKit", ["LLB", grpcCore, grpcProtobuf, protobuf]),
         target("FileSync", in: "Sources/BuildKit", ["ClientProtocol", "Files", "PathPatterns", protobuf]),
-        target("HTTP2", in: "Sources/BuildKit", ["CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
+        target(
+            "HTTP2", in: "Sources/BuildKit",
+            ["Admission", "CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
         target("TraceExport", in: "Sources/BuildKit", ["HTTP", "HTTP2", "Tasks", "Telemetry", grpcCore, logging]),
 
         // One node, floor by floor.
@@ -221,7 +224,7 @@ let package = Package(
             dependencies: [
                 "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
                 "HTTPServing", "LivePage", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
-                "Provenance", "Registry", "Rootless", "Sodium", "TOMLKit", "Worker",
+                "Provenance", "Registry", "Rootless", "Sodium", "TOMLKit", "Worker", "Admission",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ],

@@ -9,12 +9,21 @@ struct JoinSchedule: Sendable {
         var failures = 0
         var nextAt: MonotonicInstant
         var isAsking = false
+        /// Answers so far from nodes that do not advertise this address, which suggests a load balancer.
+        var indirectAnswers = 0
+
+        /// Whether it is asked again although a member has answered: another group of nodes may be behind it.
+        var needsRedial: Bool { (1...JoinSchedule.redialsMax).contains(indirectAnswers) }
     }
 
     static let backOffMin: Duration = .seconds(1)
     static let backOffMax: Duration = .seconds(60)
     /// A seed that is a member is looked at again after this long.
     static let checkInterval: Duration = .seconds(5)
+    /// Between two attempts of a node that has just started and is alone; also the first delay of a redial.
+    static let startupRetry: Duration = .milliseconds(250)
+    /// Redials of a load balancer, with doubling delays: about a minute in all.
+    static let redialsMax = 8
     static let seedsMax = 64
     static let rememberedMax = 256
     /// Remembered members that are asked at once.
@@ -30,6 +39,8 @@ struct JoinSchedule: Sendable {
     /// Looking up since; no answer by `lookUpLimit` is taken for the old answer.
     private var lookUpDeadline: MonotonicInstant?
     private var vainLookUps = 0
+    /// Whether the node is alone and within its seed timeout; it retries without backoff then.
+    var isStarting = false
 
     static let lookUpLimit: Duration = .seconds(5)
 
@@ -52,8 +63,9 @@ struct JoinSchedule: Sendable {
     mutating func wantsLookUp(at now: MonotonicInstant, hasDue: Bool, random: inout SplitMix64) -> Bool {
         guard lookUpDeadline == nil, hasDue || nextLookUpAt.map({ $0 <= now }) == true else { return false }
         lookUpDeadline = now + Self.lookUpLimit
-        nextLookUpAt = now + Self.backOff(failures: seeds.isEmpty ? vainLookUps + 1 : 6, random: &random)
-        if seeds.isEmpty { vainLookUps += 1 }
+        let failures = isStarting ? 0 : seeds.isEmpty ? vainLookUps + 1 : 6
+        nextLookUpAt = now + Self.backOff(failures: failures, random: &random)
+        if seeds.isEmpty, !isStarting { vainLookUps += 1 }
         return true
     }
 
@@ -89,23 +101,29 @@ struct JoinSchedule: Sendable {
     }
 
     /// Returns whether this is news: the first answer, or one after failures.
-    mutating func answered(_ address: PeerAddress, by peer: PeerID, at now: MonotonicInstant) -> Bool {
+    ///
+    /// `isIndirect` says that the peer does not advertise the address.
+    mutating func answered(
+        _ address: PeerAddress, by peer: PeerID, isIndirect: Bool = false, at now: MonotonicInstant
+    ) -> Bool {
         guard let before = seeds.first(where: { $0.address == address }) else { return false }
         change(address) {
             $0.peer = peer
             $0.failures = 0
             $0.isAsking = false
-            $0.nextAt = now + Self.checkInterval
+            $0.indirectAnswers = isIndirect ? $0.indirectAnswers + 1 : 0
+            $0.nextAt = now + ($0.needsRedial ? Self.startupRetry * (1 << before.indirectAnswers) : Self.checkInterval)
         }
-        return before.peer != peer || before.failures > 0
+        return !before.needsRedial && (before.peer != peer || before.failures > 0)
     }
 
     /// Returns whether this is the first failure in a row.
     mutating func failed(_ address: PeerAddress, at now: MonotonicInstant, random: inout SplitMix64) -> Bool {
         guard let before = seeds.first(where: { $0.address == address }) else { return false }
-        let delay = Self.backOff(failures: before.failures, random: &random)
+        let delay = isStarting ? Self.startupRetry : Self.backOff(failures: before.failures, random: &random)
+        let failures = isStarting ? 1 : before.failures + 1
         change(address) {
-            $0.failures += 1
+            $0.failures = failures
             $0.isAsking = false
             $0.nextAt = now + delay
         }

@@ -2,8 +2,8 @@ package import ClusterModel
 
 /// How busy a member is; rides in each of its pings and acks.
 ///
-/// Twelve bytes on the wire: counts and sizes are rounded down to the steps of `LogScale`, at this node too, so that all
-/// nodes see the same record.
+/// Twelve bytes on the wire, and eight more while it has unplaced steps. Counts and sizes are rounded down to the steps of
+/// `LogScale`, at this node too, so that all nodes see the same record.
 package struct LoadRecord: Hashable, Sendable {
     /// Steps that may run at once.
     package var slots: UInt16 = 0
@@ -15,8 +15,10 @@ package struct LoadRecord: Hashable, Sendable {
     package var memoryFree: UInt64 = 0
     /// Bytes that the node's file system still takes.
     package var diskFree: UInt64 = 0
+    /// Steps of the member's builds that wait for a node.
+    package var unplaced = UnplacedSteps()
     package var flags: Flags = []
-    /// Which of the platforms in the member's metadata runs natively; below 128.
+    /// Which of the platforms in the member's metadata runs natively; below 64.
     package var platform: UInt8 = 0
     /// Whether the member has recently found corrupt data in its store; the top bit of the platform's byte.
     package var hasFoundCorruption = false
@@ -68,7 +70,7 @@ package struct LoadRecord: Hashable, Sendable {
         if isDraining { return .draining }
         if fault != nil { return .unable }
         if diskFree > 0, diskFree < Self.diskLowBytes { return .diskLow }
-        if running == 0, queued == 0 { return .idle }
+        if running == 0, queued == 0, unplaced.isEmpty { return .idle }
         return running < slots ? .busy : .full
     }
 
@@ -79,7 +81,7 @@ package struct LoadRecord: Hashable, Sendable {
     func isNews(after other: LoadRecord) -> Bool {
         loadClass != other.loadClass || slots != other.slots || running != other.running || queued != other.queued
             || flags != other.flags || platform != other.platform || keySet != other.keySet
-            || hasFoundCorruption != other.hasFoundCorruption
+            || hasFoundCorruption != other.hasFoundCorruption || unplaced != other.unplaced
     }
 
     /// Whether this record is newer than `other` of the same boot (serial numbers, RFC 1982).
@@ -87,7 +89,7 @@ package struct LoadRecord: Hashable, Sendable {
 
     // MARK: Codec
 
-    /// Encoded size in bytes.
+    /// Encoded size in bytes, without unplaced steps.
     static let byteCount = 12
     /// Sizes are counted in these.
     private static let sizeUnit: UInt64 = 1 << 20
@@ -118,8 +120,9 @@ package struct LoadRecord: Hashable, Sendable {
         writer.append(LogScale.encode(memoryFree / Self.sizeUnit))
         writer.append(LogScale.encode(diskFree / Self.sizeUnit))
         writer.append(flags.rawValue)
-        writer.append(min(platform, 0x7F) | (hasFoundCorruption ? 0x80 : 0))
+        writer.append(min(platform, 0x3F) | (unplaced.isEmpty ? 0 : 0x40) | (hasFoundCorruption ? 0x80 : 0))
         writer.append(keySet)
+        if !unplaced.isEmpty { writer.append(unplaced.bytes) }
     }
 
     init(from reader: inout ByteReader) throws(CodecError) {
@@ -132,7 +135,10 @@ package struct LoadRecord: Hashable, Sendable {
         diskFree = LogScale.decode(try reader.read()) * Self.sizeUnit
         flags = Flags(rawValue: try reader.read())
         let byte: UInt8 = try reader.read()
-        (platform, hasFoundCorruption) = (byte & 0x7F, byte & 0x80 != 0)
+        (platform, hasFoundCorruption) = (byte & 0x3F, byte & 0x80 != 0)
         keySet = try reader.read()
+        guard byte & 0x40 != 0 else { return }
+        unplaced.bytes = try reader.read()
+        guard !unplaced.isEmpty else { throw .invalid(field: "unplaced steps") }
     }
 }

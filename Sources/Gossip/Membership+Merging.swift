@@ -27,6 +27,8 @@ extension Membership {
 
     /// Tries what is due; names are looked up before each try, as they may mean other addresses by now.
     mutating func contactSeeds(at now: MonotonicInstant, isResolved: Bool = false) {
+        let isAlone = local.table.up.count <= 1
+        joining.isStarting = isAlone && now < seedDeadline
         var due: [PeerAddress] = []
         for seed in joining.dueSeeds(at: now) {
             if isMember(seed) { joining.postpone(seed.address, at: now) } else { due.append(seed.address) }
@@ -40,7 +42,6 @@ extension Membership {
             local.outbox.counters.seedLookUps += 1
             local.outbox.effects.append(.lookUpSeeds)
         }
-        let isAlone = local.table.up.count <= 1
         for address in joining.dueRemembered(at: now, isAlone: isAlone, random: &local.random) {
             antiEntropy.exchange(for: .remembered(address), to: address, expecting: nil, at: now, as: &local)
         }
@@ -48,6 +49,7 @@ extension Membership {
 
     /// Whether a seed needs no joining: it is this node, or a member that is up.
     private func isMember(_ seed: JoinSchedule.Contact) -> Bool {
+        if seed.needsRedial { return false }
         if let peer = seed.peer { return peer == local.id || local.table[peer]?.member.isUp == true }
         return local.table.up.contains {
             $0 != local.id && local.table[$0]?.member.metadata.isReached(at: seed.address) == true
@@ -65,10 +67,12 @@ extension Membership {
             malformedState(error)
             return exchangeFailed(purpose, at: now)
         }
-        if case .seed(let address) = purpose, joining.answered(address, by: state.sender, at: now),
-            state.sender != local.id
-        {
-            local.outbox.effects.append(.notice(.seedReached(address, state.sender)))
+        if case .seed(let address) = purpose {
+            let sender = state.entries.first { $0.alive.id == state.sender }
+            let isIndirect = sender?.alive.metadata.isReached(at: address) == false
+            if joining.answered(address, by: state.sender, isIndirect: isIndirect, at: now), state.sender != local.id {
+                local.outbox.effects.append(.notice(.seedReached(address, state.sender)))
+            }
         }
         merge(state, at: now)
     }

@@ -23,6 +23,8 @@ package struct Membership: Sendable {
     var schedule: ProbeSchedule
 
     var nextRoundAt: MonotonicInstant?
+    /// The end of `GossipConfiguration.seedTimeout`.
+    let seedDeadline: MonotonicInstant
     private var leaveAt: MonotonicInstant?
     /// Until when this node says that its loop was late.
     private var stalledUntil: MonotonicInstant?
@@ -47,6 +49,7 @@ package struct Membership: Sendable {
             table: census?.table ?? MemberTable(at: now), random: random, at: now)
         schedule = ProbeSchedule(period: configuration.period, wallClockOffset: configuration.wallClockOffset, id: id)
         joining = JoinSchedule(remembered: remembered, own: id)
+        seedDeadline = now + configuration.seedTimeout
         twin = IdentityConflict(startedAt: now)
     }
 
@@ -57,6 +60,11 @@ package struct Membership: Sendable {
 
     /// All known members, this node included, sorted by id; the dead and departed for `tombstoneLifetime`.
     package var members: [Member] { local.table.members }
+
+    /// `members` without those that left the cluster more than `age` ago; dead members are kept.
+    package func members(leftWithin age: Duration, at now: MonotonicInstant) -> [Member] {
+        members.filter { $0.state != .left || local.table[$0.id]?.downSince.map { now - $0 <= age } != false }
+    }
 
     package func member(_ id: PeerID) -> Member? {
         local.table[id]?.member

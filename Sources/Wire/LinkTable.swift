@@ -40,6 +40,11 @@ struct LinkTable {
         if linkOfAddress[link.address] == link.number { linkOfAddress[link.address] = nil }
     }
 
+    /// Stops finding an established link by the address that was dialed; a dial in progress is kept.
+    mutating func forget(_ address: PeerAddress) {
+        if linkOfAddress[address].flatMap({ links[$0]?.peer }) != nil { linkOfAddress[address] = nil }
+    }
+
     // MARK: One link per peer
 
     /// The link for a new stream, whose handshake may not be over; nil when `address` has to be dialed.

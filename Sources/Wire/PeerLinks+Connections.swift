@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterKeys
 package import ClusterModel
 internal import Logging
@@ -7,8 +8,8 @@ internal import UVLoop
 extension PeerLinks {
     func accepted(_ basket: ConnectionBasket) {
         guard let connection = basket.take() else { return }
-        guard !stopped, makeRoomForStranger(), table.count < WireLimits.linksMax,
-            let remote = try? connection.remoteAddress()
+        guard !stopped, let remote = try? connection.remoteAddress(), makeRoomForStranger(from: remote.host),
+            table.count < WireLimits.linksMax
         else {
             journal.counted.handshakesRefused += 1
             return  // The connection closes as its owner goes.
@@ -23,14 +24,18 @@ extension PeerLinks {
         }
     }
 
-    /// Whether one more connection may try to prove itself: of too many, the oldest goes, once it had its chance.
+    /// Whether one more connection may start its handshake; if too many are pending, one of them is evicted.
     ///
-    /// So connections that say nothing cannot keep others out.
-    private func makeRoomForStranger() -> Bool {
+    /// An address with more pending handshakes than `source` loses its oldest at once. Otherwise the victim gets some time
+    /// first, so that many nodes that connect together do not evict each other.
+    private func makeRoomForStranger(from source: String) -> Bool {
         let pending = table.strangers
         guard pending.count >= WireLimits.pendingHandshakesMax else { return true }
-        guard let oldest = pending.min(by: { $0.number < $1.number }),
-            oldest.started.duration(to: now) >= WireLimits.patienceWithStrangers
+        var queue = EvictionQueue()
+        for link in pending { queue.insert(EvictionQueue.Entry(number: link.number, source: link.address.host)) }
+        guard let victim = queue.victim, let oldest = table[victim.number],
+            queue.count(from: victim.source) > queue.count(from: source) + 1
+                || oldest.started.duration(to: now) >= WireLimits.patienceWithStrangers
         else { return false }
         journal.counted.handshakesTimedOut += 1
         over(oldest, "too many handshakes wait")

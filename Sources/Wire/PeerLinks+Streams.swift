@@ -44,6 +44,9 @@ extension PeerLinks {
         return stream
     }
 
+    /// Makes the next `open` that expects no particular node dial `address` again; existing links stay open.
+    package func redialNext(_ address: PeerAddress) { table.forget(address) }
+
     private func establishedLink(to address: PeerAddress, expecting: PeerID?) async throws -> Link {
         let link = try table.link(to: address, expecting: expecting) ?? dial(address)
         guard link.peer == nil else { return link }

@@ -200,7 +200,7 @@ internal import Worker
     @Test func `all faults of the values are told at once`() throws {
         let command = try NodeCommand.parse([
             "--name", "a b", "--root", "relative", "--addr", "http://x", "--bind", "nowhere", "--join", "x:0",
-            "--slots", "0", "--label", "bare", "--platform", "", "--log-level", "loud", "--tlscert", "/c",
+            "--slots", "4097", "--label", "bare", "--platform", "", "--log-level", "loud", "--tlscert", "/c",
             "--network-mode", "cni", "--network-range", "10.0.0.1/8",
         ])
         let faults = Self.faults { _ = try command.resolved(environment: [:]) }

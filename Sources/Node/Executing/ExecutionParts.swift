@@ -1,7 +1,6 @@
 internal import ClusterModel
 internal import ContentStore
 package import DiskAccount
-internal import Foundation
 package import Git
 package import Images
 package import Logging
@@ -14,7 +13,7 @@ package import Worker
 /// The parts of a node that run steps for every node of the cluster, and bring here what steps read.
 package struct ExecutionParts: Sendable {
     /// File operations at once: they wait for the disk half of their time.
-    private static let fileOperationsMax = 2 * ProcessInfo.processInfo.activeProcessorCount
+    private static let fileOperationsMax = 2 * CPULimit.count
 
     /// What an operator decides about them.
     package struct Settings: Sendable {

@@ -44,7 +44,8 @@ package actor Slots {
     ) {
         self.count = count
         self.memory = memory
-        queue = SlotQueue(slots: count, spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
+        // Placement gives a node without slots no step.
+        queue = SlotQueue(slots: max(1, count), spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
     }
 
     /// Steps that run and that wait, without waiting for the actor.

@@ -281,6 +281,8 @@ package actor MembershipShell {
         _ id: Membership.ExchangeID, _ address: PeerAddress, _ peer: PeerID?, _ message: [UInt8]
     ) async {
         do {
+            // A seed may be a load balancer, which leads each new connection to another node.
+            if peer == nil { await links.redialNext(address) }
             let stream = try await links.open(surroundings.service, to: address, expecting: peer)
             async let _: Void = Self.reset(stream, after: Self.exchangeLimit)
             let answer = try await withTaskCancellationHandler {

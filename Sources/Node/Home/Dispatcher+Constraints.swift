@@ -9,14 +9,19 @@ internal import Solver
 
 /// The placement constraints of a vertex.
 extension Dispatcher {
+    /// The constraints of an operation that runs no program and stays at the coordinator.
+    var coordinatorOnly: PlacementConstraints {
+        var constraints = PlacementConstraints()
+        (constraints.coordinator, constraints.allowsZeroSlots) = (dialer.selfID, true)
+        return constraints
+    }
+
     /// Returns the constraints under which the vertex may run; a later entry applies if no node satisfies the earlier ones.
     func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
         // Where no other node may take the step, it runs without the optional devices that are not here.
         let seeksDevices = work.assignment.seeksDevices && !hasSecrets && !dialer.livePeers.isEmpty
         var own = try PlacementConstraints(of: operation, granted: work.entitlements, seeksDevices: seeksDevices)
-        var coordinatorOnly = PlacementConstraints()
-        coordinatorOnly.coordinator = dialer.selfID
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []
@@ -36,7 +41,11 @@ extension Dispatcher {
         let preferred = withBuildLabels(own)
         own.platform = nil
         let isLoopback = operation.imageReference.map { RegistryClient.isLoopback($0.host) } ?? false
+        // A coordinator without slots does them itself if no other node does.
+        var lastResort = coordinatorOnly
+        lastResort.labels = own.labels
         return (isLoopback && !dialer.sharesLoopback ? [coordinatorOnly] : preferred) + [own]
+            + (executor.capabilities.node.slots == 0 ? [lastResort] : [])
     }
 
     /// Whether the coordinator repeats an image pull that failed on a peer.

@@ -79,6 +79,7 @@ struct Dispatcher: Sendable {
     }
 
     let placer: Placer
+    let nodeWait: NodeWait
     let times: StepTimes
     let executor: Executor
     let dialer: any PeerDialer
@@ -102,10 +103,16 @@ struct Dispatcher: Sendable {
         let choices: [PlacementConstraints]
         do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
         var outcome = Outcome.unplaceable(nil)
-        for constraints in choices {
-            outcome = await run(work, within: constraints, placed: placed)
-            guard case .unplaceable = outcome else { break }
-        }
+        var wait = await nodeWait.wait(for: work, choices)
+        repeat {
+            for constraints in choices {
+                outcome = await run(work, within: constraints, placed: placed)
+                guard case .unplaceable = outcome else { break }
+            }
+            // The last suitable node may have begun to drain since.
+            guard case .unplaceable = outcome, wait != .timedOut else { break }
+            wait = await nodeWait.wait(for: work, choices)
+        } while wait == .nodeAppeared
         guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
         return .failed(refusal.failure.keptFromOthers)
     }
@@ -135,9 +142,7 @@ struct Dispatcher: Sendable {
             switch attempt {
             case .ended(let outcome):
                 if decision.node != dialer.selfID, isLeftToCoordinator(work, after: outcome) {
-                    var here = PlacementConstraints()
-                    here.coordinator = dialer.selfID
-                    return await run(work, within: here, placed: placed)
+                    return await run(work, within: coordinatorOnly, placed: placed)
                 }
                 return await explaining(outcome, of: work, wanted: constraints, reported)
             case .rejected(let capabilities):

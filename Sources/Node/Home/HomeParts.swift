@@ -39,6 +39,7 @@ package struct HomeParts: Sendable {
     let steps: StepExecutor
     let capabilities: LocalCapabilities
     let placer: Placer
+    private let nodeWait: NodeWait
     let disk: DiskKeeper
     let jobs: Jobs
     /// Makes the giver of copies for the build with a reference; nil if this node gives none.
@@ -54,7 +55,8 @@ package struct HomeParts: Sendable {
     /// client's directory or of a running build's results, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: Jobs, platforms: [Platform],
-        givesSecrets: Bool, copiesContexts: Bool, provenanceFields: OperatorFields, logger: Logger
+        givesSecrets: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: OperatorFields,
+        logger: Logger
     ) throws {
         dialer = cluster
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
@@ -87,6 +89,7 @@ package struct HomeParts: Sendable {
         placer = Placer(
             dialer: cluster, snapshots: snapshots, slots: executing.slots, steps: scout.waiting, cluster: cluster,
             fitness: executing.fitness, capabilities: executing.executor.capabilities)
+        nodeWait = NodeWait(timeout: placementTimeout, placer: placer)
         times = StepTimes(placer: placer, dialer: cluster, jobs: jobs)
         solver = SolverShell(
             records: executing.records,
@@ -96,11 +99,14 @@ package struct HomeParts: Sendable {
                 records: executing.records, disk: executing.disk),
             contents: contents,
             dispatcher: Dispatcher(
-                placer: placer, times: times, executor: executing.executor, dialer: cluster,
+                placer: placer, nodeWait: nodeWait, times: times, executor: executing.executor, dialer: cluster,
                 keepsSecrets: !givesSecrets,
                 logger: logger),
             jobs: jobs, dialer: cluster, leases: executing.leases, logger: logger)
     }
+
+    /// The steps of this node's builds that wait for a node, by the architecture that they need.
+    package var unplacedSteps: [String: Int] { nodeWait.waiting }
 
     /// Answers questions of steps on other nodes for this node's clients.
     package var sessions: SessionServer {

@@ -18,6 +18,8 @@ actor Placer {
     private let capabilities: LocalCapabilities
     private var queue: PlacementQueue
     private var count = 0
+    /// Recent negative answers of `canPlace`: hundreds of waiting steps ask the same about hundreds of nodes.
+    private var unplaceable: (constraints: Set<PlacementConstraints>, since: ContinuousClock.Instant) = ([], .now)
     /// Placements whose turn has not come.
     private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Order, Never>] = [:]
 
@@ -59,6 +61,15 @@ actor Placer {
         guard let text = constraints.explanation(among: [home] + peers(reported)) else { return nil }
         let stalled = cluster.upPeers.count - dialer.livePeers.count
         return stalled > 0 ? text + "; nodes left out because transfers with them stall: \(stalled)" : text
+    }
+
+    /// Whether some node takes a vertex with these constraints; a negative answer may be `NodeWait.period` old.
+    func canPlace(_ constraints: PlacementConstraints) -> Bool {
+        if .now - unplaceable.since >= NodeWait.period { unplaceable = ([], .now) }
+        guard !unplaceable.constraints.contains(constraints) else { return false }
+        if constraints.canBePlaced(among: [home] + peers([:])) { return true }
+        unplaceable.constraints.insert(constraints)
+        return false
     }
 
     /// Whether some node that is up allows the entitlement.
@@ -142,7 +153,7 @@ actor Placer {
         var node = KnownNode(
             peer: member.id, standing: member.load.isDraining ? .draining : member.standing,
             isSuspect: member.state != .alive, platforms: platforms.isEmpty ? nil : platforms,
-            slots: max(1, member.slots), running: Int(member.load.running), queued: Int(member.load.queued))
+            slots: member.slots, running: Int(member.load.running), queued: Int(member.load.queued))
         (node.name, node.labels, node.capabilities) = (member.name, member.labels, member.metadata.capabilities)
         return node
     }

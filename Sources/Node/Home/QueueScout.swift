@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Executing
+internal import Gossip
 internal import Peers
 internal import Solver
 
@@ -14,7 +15,8 @@ package struct QueueScout: Sendable {
         var relief = QueueRelief(node: dialer.selfID)
         for await _ in waiting.arrivals {
             while waiting.hasMovable, (try? await Task.sleep(for: QueueRelief.period)) != nil {
-                var event: QueueRelief.Event? = .due(waiting.movable, peers: dialer.livePeers.map(Placer.known))
+                let peers = dialer.livePeers.filter { $0.slots > 0 }.map(Placer.known)
+                var event: QueueRelief.Event? = .due(waiting.movable, peers: peers)
                 while let next = event { event = await carryOut(relief.handle(next, at: waiting.now)) }
             }
         }

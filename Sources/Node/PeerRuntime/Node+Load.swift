@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Executing
 internal import Gossip
+internal import Home
 internal import OCI
 internal import Peers
 internal import Snapshots
@@ -35,6 +36,7 @@ extension Node {
         record.slots = UInt16(clamping: executing.slots.count)
         record.running = UInt16(clamping: load.running)
         record.queued = UInt16(clamping: load.queued)
+        record.unplaced = UnplacedSteps(home.unplacedSteps)
         record.cpuBusy = sample.cpuBusy
         record.memoryFree = sample.memoryFree
         record.diskFree = sample.diskFree

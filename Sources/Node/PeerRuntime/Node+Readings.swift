@@ -1,10 +1,14 @@
 internal import DiskAccount
 internal import Executing
 internal import Ports
+internal import Synchronization
 package import Telemetry
 
 /// The numbers of a node that its metrics show and its client API does not.
 extension Node {
+    /// Whether the node has seeds, has met no other node yet, and is within its seed timeout.
+    package var isJoining: Bool { joinDeadline.withLock { $0.map { .now < $0 } ?? false } }
+
     /// Counts since the start.
     package var meters: Meters { executing.counters.meters }
 

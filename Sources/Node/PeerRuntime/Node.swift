@@ -43,6 +43,8 @@ package final class Node: Sendable {
 
     let machine: MachineSampler
     let addressNews: Mutex<AddressNews>
+    /// Until when the node is not ready; nil once it has met another node, and for a node without seeds.
+    let joinDeadline: Mutex<ContinuousClock.Instant?>
     private let listeners = NewestValue<Void>()
     private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
 
@@ -72,6 +74,7 @@ package final class Node: Sendable {
         home = try HomeParts(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
+            placementTimeout: settings.placementTimeout,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), logger: logger)
         builds = OwnBuilds(
             home: home, name: settings.name, worker: Self.worker(settings, id: root.selfID)
@@ -89,6 +92,7 @@ package final class Node: Sendable {
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             spans: settings.spans, logger: logger)
         machine = MachineSampler(root: root.path)
+        joinDeadline = Mutex(settings.join.isEmpty ? nil : .now + settings.seedTimeout)
         addressNews = Mutex(AddressNews(peers.toldAddresses))
         await listen()
     }
@@ -237,6 +241,7 @@ package final class Node: Sendable {
 
     private func memberChanged(_ change: MemberChange) async {
         let peer = change.member.id
+        if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
         if change.kind != .load, change.kind != .holdings { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
         await executing.reunion.memberChanged(change)

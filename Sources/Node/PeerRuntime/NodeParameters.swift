@@ -24,6 +24,10 @@ package struct NodeParameters: Sendable {
     package var advertise: [PeerAddress]
     /// Seeds, `host:port`; names are looked up.
     package var join: [String]
+    /// How long a node with seeds that has reached no other node reports that it is not ready.
+    package var seedTimeout = Duration.seconds(30)
+    /// How long a step of this node's builds waits for a node that can run it.
+    package var placementTimeout = Duration.zero
     /// Whether nodes on this node's links are found by multicast DNS, and find this one.
     package var usesMulticastDNS: Bool
     /// Whether another node gets a copy of the directories that this node's clients send, for the case that this one dies.
@@ -36,7 +40,7 @@ package struct NodeParameters: Sendable {
     package var clusterName: String
     /// Largest UDP payload of gossip, sealed, in bytes: 512 to 8,900.
     package var packetLimit: Int
-    /// Steps that run at once.
+    /// Steps that run at once; 0 for a node that only coordinates.
     package var slots: Int
     /// Steps more that small and urgent builds may run while others fill the slots; nil for half as many.
     package var spareSlots: Int?
@@ -97,6 +101,8 @@ package struct NodeParameters: Sendable {
     package var seed: UInt64
 
     package static let keyGraceSecondsDefault: UInt64 = 86_400
+    /// One slot for each CPU that this process may use.
+    package static var defaultSlots: Int { CPULimit.count }
     /// One address a way: IPv6, IPv4, public.
     package static let advertiseMax = 3
 

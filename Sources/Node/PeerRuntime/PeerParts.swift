@@ -52,6 +52,7 @@ struct PeerParts: Sendable {
         toldAddresses = MachineNetwork.addressesForOthers()
         var gossip = GossipConfiguration()
         gossip.packetLimit = settings.packetLimit
+        if !settings.join.isEmpty { gossip.seedTimeout = settings.seedTimeout }
         gossipPeriod = gossip.period
         var metadata = Self.metadata(settings, advertised)
         Node.warn(

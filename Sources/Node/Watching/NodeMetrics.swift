@@ -9,9 +9,11 @@ internal import Telemetry
 struct NodeMetrics: Sendable {
     private let node: Node
     private let store: StoreSizes
+    private let certificateExpiry: @Sendable () -> Int?
 
-    init(_ node: Node) {
+    init(_ node: Node, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
+        self.certificateExpiry = certificateExpiry
         store = StoreSizes(node)
     }
 
@@ -21,6 +23,12 @@ struct NodeMetrics: Sendable {
         let (meters, counters) = (node.meters.current, await node.counters())
         Self.addBuildKits(meters, to: &text)
         addLoad(await node.members(), builds: await node.builds().count, meters, to: &text)
+        Self.addCluster(await node.clusterLoad(), to: &text)
+        if let expiry = certificateExpiry() {
+            text.add(
+                "peerbuild_tls_certificate_expiry_timestamp_seconds",
+                "Unix time at which the TLS certificate in use expires.", expiry)
+        }
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         text.add(
@@ -62,6 +70,18 @@ struct NodeMetrics: Sendable {
             "peerbuild_draining", "1 while this node is cordoned or drains.",
             own.conditions.contains("draining") ? 1 : 0)
         text.add("peerbuild_unable", "1 while this node cannot run steps.", own.conditions.contains("unable") ? 1 : 0)
+    }
+
+    private static func addCluster(_ load: ClusterLoad, to text: inout MetricsText) {
+        text.add(
+            "peerbuild_cluster_steps_queued", "Steps in the cluster that wait for a slot or for a node.",
+            by: "platform", load.platforms.mapValues { UInt64($0.queued) })
+        text.add(
+            "peerbuild_cluster_steps_running", "Steps that run in the cluster.", by: "platform",
+            load.platforms.mapValues { UInt64($0.running) })
+        text.add(
+            "peerbuild_cluster_slots", "Slots of the nodes that take new steps.", by: "platform",
+            load.platforms.mapValues { UInt64($0.slots) })
     }
 
     private static func addSavings(_ meters: Meters.Readings, _ counters: NodeCounters, to text: inout MetricsText) {

@@ -15,9 +15,11 @@ package struct Routes: Sendable {
     private let page: PageRoutes
 
     /// `records` are the builds that the live page shows after their end.
-    package init(node: Node, records: any RecordedBuilds) {
+    ///
+    /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
+    package init(node: Node, records: any RecordedBuilds, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
-        metrics = NodeMetrics(node)
+        metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
         page = PageRoutes(cluster: node.live.cluster, records: records)
     }
 
@@ -25,7 +27,9 @@ package struct Routes: Sendable {
     package func answer(_ request: ServedRequest) async -> ServedResponse {
         switch request.path {
         case "/livez": return .text("ok")
-        case "/readyz": return node.door.refusal == nil ? .text("ok") : .text("draining", status: 503)
+        case "/readyz" where node.door.refusal != nil: return .text("draining", status: 503)
+        case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
+        case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
         case "/metrics": return await metrics.response()
         default: return await page.answer(request) ?? .text("this node has nothing at this path", status: 404)
         }

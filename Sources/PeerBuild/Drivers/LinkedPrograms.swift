@@ -53,14 +53,26 @@ private struct BuildctlCommand: ParsableCommand {
     struct Dial: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "dial-stdio", abstract: "Connects standard input and output to the node.")
+        /// buildx runs the command as soon as the container has started, and does not run it again.
+        private static let startTimeout = Duration.seconds(30)
 
         @OptionGroup var node: NodeOptions
 
         func run() async throws {
-            guard case .unix(let path) = try await NodeConnection.firstListening(BuildctlCommand.addresses(node)) else {
+            guard case .unix(let path) = try await listeningAddress() else {
                 throw CallFailure("dial-stdio needs the node's Unix socket; name it with --addr unix:///PATH")
             }
             try await StandardRelay.run(to: path)
+        }
+
+        private func listeningAddress() async throws -> NodeAddress {
+            let (addresses, deadline) = (try BuildctlCommand.addresses(node), ContinuousClock.now + Self.startTimeout)
+            while true {
+                do { return try await NodeConnection.firstListening(addresses) } catch let error as UnreachableError {
+                    guard .now < deadline, !error.failures.contains(where: \.isDenied) else { throw error }
+                    try await Task.sleep(for: .milliseconds(100))
+                }
+            }
         }
     }
 

@@ -73,6 +73,7 @@ struct ConfigurationFile {
                         "slots": .slots, "labels": .label, "map-budget": .mapBudget, "mdns": .mdns,
                         "context-copies": .copiesContexts, "local-cache-mounts": .localCacheMount,
                         "packet-limit": .packetLimit, "spare-slots": .spareSlots,
+                        "seed-timeout": .seedTimeout, "placement-timeout": .placementTimeout,
                     ])
             default: unknown([key])
             }

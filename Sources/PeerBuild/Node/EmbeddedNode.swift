@@ -64,7 +64,7 @@ struct EmbeddedNode {
             var parameters = NodeParameters(
                 name: name, root: root(environment), bind: PeerAddress(host: "127.0.0.1", port: 0),
                 keys: try .withoutKey())
-            parameters.slots = ProcessInfo.processInfo.activeProcessorCount
+            parameters.slots = NodeParameters.defaultSlots
             parameters.platforms = [.host]
             parameters.version = PeerBuildCommand.version
             parameters.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))

@@ -76,7 +76,7 @@ struct HTTPPort {
         if let path = ProcessInfo.processInfo.environment["PEERBUILD_PAGE_RECORDING"] {
             node.live.play(try StreamRecording(path: path))
         }
-        let routes = Routes(node: node, records: running.server.records)
+        let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let server = try HTTPServer(listening: socket.descriptor, access: access, openPaths: Routes.openPaths) {
             await routes.answer($0)
         }

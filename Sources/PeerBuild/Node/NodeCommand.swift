@@ -23,6 +23,10 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "HOST:PORT where other nodes reach this one; up to 3, the best first.") var advertise: [String] = []
     @Option(help: "HOST:PORT of a node of the cluster, or a DNS name with SRV records; may be repeated.")
     var join: [String] = []
+    @Option(help: "Time for which a node that has reached no seed is not ready (default 30s).")
+    var seedTimeout: String?
+    @Option(help: "Time for which a step waits for a node that can run it (default 0s).")
+    var placementTimeout: String?
     @Flag(help: "Finds nodes on this link by multicast DNS, and is found; all still need the cluster's key.")
     var mdns = false
     @Option(help: "Time for which a retired cluster key still works (default 24h).") var keyGrace: String?
@@ -36,7 +40,8 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "File with the cluster's key, mode 0600; see keygen.") var clusterKeyFile: String?
     @Option(help: "Name of the cluster; nodes of other names are ignored (default: default).") var clusterName: String?
     @Option(help: "Largest packet of gossip in bytes, 512 to 8900 (default 1200).") var packetLimit: String?
-    @Option(help: "Steps that run at the same time; the number of cores by default.") var slots: String?
+    @Option(help: "Steps that run at the same time, or 0 to only coordinate; by default the CPUs that it may use.")
+    var slots: String?
     @Option(help: "Steps more for small and urgent builds while others fill the slots; half as many by default.")
     var spareSlots: String?
     @Option(help: "Memory for all steps together, or 0 for no limit; by default what the node does not need.")
@@ -111,6 +116,7 @@ struct NodeCommand: AsyncParsableCommand {
         let single: [(NodeSettings.Key, String?)] = [
             (.name, name), (.root, root), (.bind, bind), (.keyGrace, keyGrace), (.clusterKeyFile, clusterKeyFile),
             (.http, http), (.pageURL, pageUrl),
+            (.seedTimeout, seedTimeout), (.placementTimeout, placementTimeout),
             (.scrubRate, scrubRate), (.scrubInterval, scrubInterval),
             (.drainLimit, drainTimeout), (.copiesMin, minCopies), (.copiedCostMin, minCopiesCost),
             (.clusterName, clusterName), (.slots, slots), (.logLevel, logLevel), (.logFormat, logFormat),

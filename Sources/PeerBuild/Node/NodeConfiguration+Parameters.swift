@@ -35,6 +35,8 @@ extension NodeConfiguration {
         if let keyGraceSeconds { parameters.keyGraceSeconds = UInt64(keyGraceSeconds) }
         if let drainSeconds { parameters.drainLimit = .seconds(drainSeconds) }
         parameters.join = join
+        if let seedSeconds { parameters.seedTimeout = .seconds(seedSeconds) }
+        if let placementSeconds { parameters.placementTimeout = .seconds(placementSeconds) }
         parameters.usesMulticastDNS = usesMulticastDNS
         parameters.copiesContexts = copiesContexts
         parameters.clusterName = clusterName
@@ -45,7 +47,7 @@ extension NodeConfiguration {
         if let interval = scrub.interval { parameters.scrubInterval = interval }
         if let historySeconds { parameters.historyAge = .seconds(historySeconds) }
         if let historyEntries { parameters.historyEntries = historyEntries }
-        parameters.slots = slots ?? ProcessInfo.processInfo.activeProcessorCount
+        parameters.slots = slots ?? NodeParameters.defaultSlots
         parameters.spareSlots = spareSlots
         parameters.stepLimits = stepLimits
         parameters.mapBudget = mapBudget

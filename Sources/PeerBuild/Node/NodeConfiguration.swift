@@ -13,7 +13,7 @@ struct NodeConfiguration: Sendable, Hashable {
     static let defaultBind = "0.0.0.0:7946"
     /// Without a cluster key nothing beyond this machine is served.
     static let defaultBindWithoutKey = "127.0.0.1:7946"
-    static let slotsRange = 1...4_096
+    static let slotsRange = 0...4_096
     static let servingRange = 1...1_024
     /// One longest frame of a peer link a second.
     static let rateLimitMin: Int64 = 64_000
@@ -48,6 +48,10 @@ struct NodeConfiguration: Sendable, Hashable {
     static let copiesRange = 1...8
     /// HOST:PORT of nodes to join, or DNS names with SRV records.
     var join: [String] = []
+    /// Seconds for which a node that has reached no seed is not ready; nil is the default.
+    var seedSeconds: Int?
+    /// Seconds for which a step waits for a node that can run it; nil is the default.
+    var placementSeconds: Int?
     /// File with the base64 of 32 bytes; one key a line, the first one seals.
     var clusterKeyFile: String?
     /// Nodes of different cluster names ignore each other.
@@ -56,7 +60,7 @@ struct NodeConfiguration: Sendable, Hashable {
     var packetLimit: Int?
     /// What carries one member record with a probe; a jumbo frame without headers.
     static let packetLimitRange: ClosedRange<Int64> = 512...8_900
-    /// Steps that run at the same time; nil means one a core.
+    /// Steps that run at the same time; nil means one for each CPU that the node may use.
     var slots: Int?
     var spareSlots: Int?
     /// Limits of memory, processes and time for steps; their disk limit is in `disk`.

@@ -1,3 +1,4 @@
+internal import Admission
 internal import BuildKitAPI
 internal import DiskAccount
 internal import Foundation
@@ -20,6 +21,7 @@ extension NodeCommand {
         do {
             try APIAddress.checkExposure(
                 configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
+            let certificates = configuration.tls.map { CertificateWatcher($0) }
             let port = try HTTPPort(configuration)
             port?.enter(in: &parameters)
             let service = try await RunningNode.start(
@@ -37,6 +39,9 @@ extension NodeCommand {
             ServiceNotice.ready.send(logger: logger)
             let tidying = Task { try await StartupCode.release() }
             defer { tidying.cancel() }
+            let https = parameters.httpHasTLS ? web : nil
+            let reloading = Task { await certificates?.run(api: service.server, https: https, logger: logger) }
+            defer { reloading.cancel() }
             await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
             await service.stop(grace: stopGrace)
             await web?.stop()
@@ -66,6 +71,7 @@ final class RunningNode: Sendable {
         _ parameters: NodeParameters, addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, logger: Logger
     ) async throws -> RunningNode {
+        DescriptorLimit.raise()
         var parameters = parameters
         parameters.treeSender = ClientTreeSender()
         let tracing = Tracing.ofNode(parameters.name, logger: logger)
@@ -75,7 +81,8 @@ final class RunningNode: Sendable {
             let server = try APIServer(
                 addresses: addresses, inherited: inherited, tls: tls, backend: node.builds, cache: node,
                 history: node.history, cluster: node, running: node.history, live: node.live.cluster, door: node.door,
-                telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans), logger: logger)
+                telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans),
+                isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")

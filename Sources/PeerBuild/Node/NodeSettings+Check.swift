@@ -79,6 +79,9 @@ extension NodeSettings {
             for id in result.localCacheMounts where id.isEmpty || id.dropLast().contains("*") {
                 fault(.localCacheMount, id, "must be the id of a cache mount, with * only at its end")
             }
+            (result.seedSeconds, result.placementSeconds) = (
+                secondsOfDay(.seedTimeout), secondsOfDay(.placementTimeout)
+            )
             result.join = texts(.join) ?? []
             // A bare name is one with SRV records.
             for seed in result.join where seed.contains(":") || !Self.isDNSName(seed) {
@@ -161,7 +164,11 @@ extension NodeSettings {
 
         private mutating func readLimits(_ result: inout NodeConfiguration) {
             result.slots = slots(.slots, in: NodeConfiguration.slotsRange)
-            result.spareSlots = slots(.spareSlots, in: 0...NodeConfiguration.slotsRange.upperBound)
+            // For buildkitd, 0 means no limit.
+            if result.slots == 0, settings.values[.slots]?.origin.hasSuffix("max-parallelism") == true {
+                result.slots = nil
+            }
+            result.spareSlots = slots(.spareSlots, in: NodeConfiguration.slotsRange)
             // A file that was written for buildkitd means it as a hard limit.
             if result.spareSlots == nil, settings.values[.slots]?.origin.hasSuffix(".max-parallelism") == true {
                 result.spareSlots = 0

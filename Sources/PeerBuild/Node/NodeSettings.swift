@@ -28,6 +28,8 @@ struct NodeSettings: Sendable {
         case copiesMin = "min-copies"
         case copiedCostMin = "min-copies-cost"
         case drainLimit = "drain-timeout"
+        case seedTimeout = "seed-timeout"
+        case placementTimeout = "placement-timeout"
         case noNewPrivileges = "no-new-privileges"
         case localCacheMount = "local-cache-mount"
         case networkMode = "network-mode"

@@ -42,7 +42,7 @@ package struct KnownNode: Hashable, Sendable {
     package static let workerPrefix = "org.mobyproject.buildkit.worker."
 
     /// The 32-bit architecture that each 64-bit one runs without an emulator.
-    private static let compatible = ["amd64": "386", "arm64": "arm"]
+    static let compatible = ["amd64": "386", "arm64": "arm"]
 
     /// The platforms that it runs natively, by declaration or with an emulator; the native one is first.
     package var allPlatforms: [Platform] {

@@ -22,6 +22,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var needsNetwork = false
     /// The coordinator, if no other node may run the vertex.
     package var coordinator: PeerID?
+    /// Whether a node without slots may run the vertex: only for operations that run no program, at their coordinator.
+    package var allowsZeroSlots = false
     /// Nodes that must not get the vertex, for example because it failed there.
     package var excludedNodes: [PeerID] = []
 
@@ -55,6 +57,30 @@ package struct PlacementConstraints: Hashable, Sendable {
             native.platform != nil
             && nodes.contains { !$0.isSuspect && $0.standing < .draining && native.isSatisfied(by: $0) }
         return runsNatively ? native : resolved
+    }
+
+    /// Whether one of the nodes takes the vertex, so that there is no reason to wait for a new node.
+    ///
+    /// The first node is the coordinator, which takes its own steps also while it drains. A missing network is not
+    /// waited for: `resolved` drops that requirement.
+    package func canBePlaced(among nodes: [KnownNode]) -> Bool {
+        var required = self
+        required.needsNetwork = false
+        return nodes.enumerated().contains { ($0 == 0 || $1.standing != .draining) && required.isSatisfied(by: $1) }
+    }
+
+    /// The architecture of the nodes that run the vertex natively; nil if any node does.
+    package var nativeArchitecture: String? {
+        platform.map { platform in
+            KnownNode.compatible.first { $0.value == platform.architecture }?.key ?? platform.architecture
+        }
+    }
+
+    /// Describes the node that the vertex waits for, such as "linux/arm64, the entitlement network.host".
+    package var summary: String {
+        let all =
+            entitlements.map(Requirement.entitlement) + labels.map(Requirement.label) + devices.map(Requirement.device)
+        return ([(platform ?? .host).description] + all.map(\.name)).joined(separator: ", ")
     }
 
     /// Names the requirements that nodes do not meet and, for each node, why it cannot run the vertex.
@@ -107,6 +133,7 @@ package struct PlacementConstraints: Hashable, Sendable {
             unmet.append(.platform(platform))
         }
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
+        if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
         return unmet
     }
 }
@@ -119,6 +146,7 @@ private enum Requirement: Hashable {
     case device(String)
     case platform(Platform)
     case network
+    case slot
 
     var name: String {
         switch self {
@@ -128,6 +156,7 @@ private enum Requirement: Hashable {
         case .device(let name): "the device \(name)"
         case .platform(let platform): "the platform \(platform)"
         case .network: "a network"
+        case .slot: "a slot"
         }
     }
 
@@ -142,6 +171,7 @@ private enum Requirement: Hashable {
             "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
                 + platform.architecture
         case .network: "gives steps no network"
+        case .slot: "only coordinates (--slots 0)"
         }
     }
 
@@ -153,6 +183,7 @@ private enum Requirement: Hashable {
         case .device: "add a CDI specification of the device to /etc/cdi on a node"
         case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
+        case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }
 }

@@ -13,6 +13,7 @@
 #include <stddef.h>
 #include <sys/mman.h>
 #include <sys/mount.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
@@ -28,6 +29,20 @@ static int enter(const char *task_file) {
     close(tasks);
     errno = error;
     return written == 1 ? 0 : -1;
+}
+
+// The descriptor limit at the start of this process, which raises its own later.
+static struct rlimit initial_descriptors = {RLIM_INFINITY, RLIM_INFINITY};
+
+__attribute__((constructor)) static void save_descriptor_limit(void) { getrlimit(RLIMIT_NOFILE, &initial_descriptors); }
+
+// Children get the initial soft limit, as those of a Go program such as buildkitd do: select(2) needs descriptors below 1024.
+static int restore_descriptor_limit(void) {
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_NOFILE, &limit) < 0) return -1;
+    if (limit.rlim_cur <= initial_descriptors.rlim_cur) return 0;
+    limit.rlim_cur = initial_descriptors.rlim_cur;
+    return setrlimit(RLIMIT_NOFILE, &limit);
 }
 
 // Runs between the fork and execve: system calls only, writes to nothing but the child's own stack. Gives errno.
@@ -56,6 +71,7 @@ static int become(const struct linux_spawn_request *request) {
     for (int i = 0; i < 3; i++)
         if (dup2(moved[i], i) < 0) return errno;
     if (syscall(SYS_close_range, 3, ~0U, CLOSE_RANGE_CLOEXEC) < 0) return errno;
+    if (restore_descriptor_limit() < 0) return errno;
     execve(request->path, request->arguments, request->environment);
     return errno;
 }

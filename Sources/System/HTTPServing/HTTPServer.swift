@@ -19,7 +19,7 @@ package final class HTTPServer: Sendable {
         case certified(authority: String, certificate: String, key: String)
     }
 
-    /// The library has refused to start.
+    /// The library has refused to start, or to load certificates.
     package struct StartError: Error, CustomStringConvertible {
         package let description: String
     }
@@ -47,10 +47,10 @@ package final class HTTPServer: Sendable {
         if case .certified(let authority, let certificate, let key) = access {
             texts = [strdup(authority), strdup(certificate), strdup(key)]
         }
+        // The library's own limit leaves room for evicted connections whose threads have not ended yet.
         let handle = peerbuild_http_start(
-            socket, Responder.callback, Unmanaged.passUnretained(responder).toOpaque(), UInt32(limits.connectionsMax),
-            UInt32(limits.connectionsPerAddressMax), limits.headBytesMax, UInt32(limits.idleSeconds), texts[0],
-            texts[1],
+            socket, Responder.callback, Responder.connectionCallback, Unmanaged.passUnretained(responder).toOpaque(),
+            UInt32(3 * limits.connectionsMax), limits.headBytesMax, UInt32(limits.idleSeconds), texts[0], texts[1],
             texts[2])
         guard let handle else {
             let hint = texts[0] == nil ? "" : "; GnuTLS has to be able to read the certificates and the key"
@@ -61,6 +61,13 @@ package final class HTTPServer: Sendable {
         _ = Unmanaged.passRetained(responder)
         self.responder = responder
         daemon = Mutex(Daemon(handle: Int(bitPattern: handle), texts: texts.map { Int(bitPattern: $0) }))
+    }
+
+    /// Uses these PEM texts for new connections of a server with TLS; established ones are not affected.
+    ///
+    /// - Throws: `StartError` if they cannot be used; the previous ones stay in use.
+    package func replaceCertificates(authority: String, certificate: String, key: String) throws(StartError) {
+        responder.connections.use(try TLSCredentials(authority: authority, certificate: certificate, key: key))
     }
 
     /// Closes the socket and all connections, and cancels their tasks.

@@ -11,6 +11,7 @@ final class Responder: Sendable {
     private let limits: ServingLimits
     private let handler: HTTPServer.Handler
     private let streams = Atomic(0)
+    let connections: ServedConnections
 
     init(
         access: HTTPServer.Access, openPaths: Set<String>, limits: ServingLimits, handler: @escaping HTTPServer.Handler
@@ -19,6 +20,14 @@ final class Responder: Sendable {
         self.openPaths = openPaths
         self.limits = limits
         self.handler = handler
+        connections = ServedConnections(limit: limits.connectionsMax)
+    }
+
+    /// The library calls it before a connection's thread starts, and before it closes the socket.
+    static let connectionCallback: MHD_NotifyConnectionCallback = { context, connection, _, event in
+        guard let context, let connection else { return }
+        let connections = Unmanaged<Responder>.fromOpaque(context).takeUnretainedValue().connections
+        if event == peerbuild_http_started { connections.opened(connection) } else { connections.closed(connection) }
     }
 
     /// The library calls it with the head of a request, with each part of its body, and at its end.
@@ -78,7 +87,8 @@ final class Responder: Sendable {
     private func answer(_ request: ServedRequest, on connection: OpaquePointer) -> MHD_Result {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         let task = Task { await respond(to: request, by: stream) }
-        let exchange = Exchange(stream: stream, task: task, connection: connection, idleSeconds: limits.idleSeconds)
+        let exchange = Exchange(
+            stream: stream, task: task, connection: connection, among: connections, idleSeconds: limits.idleSeconds)
         let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.answerSeconds)
         exchange.restartIdleTime()
         let late = "the node had no answer within \(limits.answerSeconds) s; try again"
@@ -128,14 +138,20 @@ final class Responder: Sendable {
 
 /// One request at its connection's thread.
 ///
-/// Its task is cancelled when the library lets go of it.
+/// Its task is cancelled when the library lets go of it. Until then its connection is not evicted.
 private final class Exchange {
     private let stream: ResponseStream
     private let task: Task<Void, Never>
     private let connection: OpaquePointer
+    private let connections: ServedConnections
     private let idleSeconds: Int
 
-    init(stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer, idleSeconds: Int) {
+    init(
+        stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer,
+        among connections: ServedConnections, idleSeconds: Int
+    ) {
+        connections.setBusy(true, connection)
+        self.connections = connections
         self.stream = stream
         self.task = task
         self.connection = connection
@@ -145,6 +161,7 @@ private final class Exchange {
     deinit {
         stream.close()
         task.cancel()
+        connections.setBusy(false, connection)
     }
 
     func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(idleSeconds)) }

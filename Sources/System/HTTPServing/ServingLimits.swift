@@ -1,13 +1,13 @@
+internal import Admission
+
 /// The bounds of an `HTTPServer`: whoever looks at a node cannot make it grow.
 package struct ServingLimits: Sendable {
-    /// Each has a thread; more are closed at once.
-    package var connectionsMax = 256
-    /// One machine cannot take all connections from the probes of another.
-    package var connectionsPerAddressMax = 96
+    /// Each has a thread; for one more, a connection that is not being answered is evicted (`EvictionQueue`).
+    package var connectionsMax = DescriptorLimit.share(256, atMostOneIn: 16)
     /// Responses that are streams; more get status 503.
     ///
     /// Fewer than the connections, so that probes and scrapes get through.
-    package var streamsMax = 64
+    package var streamsMax = DescriptorLimit.share(64, atMostOneIn: 64)
     /// Request line and headers; more gets status 431 or 414.
     ///
     /// Browsers send the cookies of all programs on `localhost`.

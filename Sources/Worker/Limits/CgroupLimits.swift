@@ -20,13 +20,16 @@ struct CgroupLimits: Hashable, Sendable {
             let line = content(path)?.split(separator: "\n").first { $0.hasPrefix(label) }
             return line?.dropFirst(label.count).split(separator: " ").first.flatMap { Int64($0) }
         }
-        func inherited(_ controller: String, _ file: String, after label: String = "") -> [Int64?] {
-            parent.ancestors.map { number($0.file(file, of: controller, isUnified: isUnified), after: label) }
+        func inherited(_ controller: String, _ file: String) -> [Int64?] {
+            parent.ancestors.map { number($0.file(file, of: controller, isUnified: isUnified)) }
         }
+        // The node's own cgroup counts also where steps are not below it, as in a systemd unit with `MemoryMax`.
+        let own = Self.memoryCgroup(in: content("/proc/self/cgroup") ?? "", isUnified: isUnified)
         // With cgroup v1 this value includes ancestors that a container cannot see.
-        let memoryLimits =
-            isUnified
-            ? inherited("memory", "memory.max") : inherited("memory", "memory.stat", after: "hierarchical_memory_limit")
+        let (file, label) = isUnified ? ("memory.max", "") : ("memory.stat", "hierarchical_memory_limit")
+        let memoryLimits = (parent.ancestors + own.ancestors + [own]).map {
+            number($0.file(file, of: "memory", isUnified: isUnified), after: label)
+        }
         let machineBytes = number("/proc/meminfo", after: "MemTotal:").map { $0 << 10 }
         let memory = (memoryLimits + [machineBytes]).compactMap(\.self).min()
         let systemPids = ["pid_max", "threads-max"].map { number("/proc/sys/kernel/" + $0) }
@@ -37,6 +40,15 @@ struct CgroupLimits: Hashable, Sendable {
         guard limits.pids != 0 else { return }
         pids = limits.pids ?? min(Self.defaultPidsMax, (availablePids ?? .max) / 2)
         totalPids = availablePids.map { $0 / 4 * 3 }
+    }
+
+    /// The memory cgroup that the text of `/proc/self/cgroup` names.
+    private static func memoryCgroup(in text: String, isUnified: Bool) -> ControlGroups {
+        let lines = text.split(separator: "\n").map {
+            $0.split(separator: ":", maxSplits: 2, omittingEmptySubsequences: false)
+        }
+        let line = lines.first { $0.count == 3 && (isUnified ? $0[1].isEmpty : $0[1] == "memory") }
+        return ControlGroups(path: line.map { String($0[2]) } ?? "")
     }
 
     private static func reserved(of bytes: Int64) -> Int64 {

@@ -24,6 +24,8 @@ package struct BuildFailure: Error, Sendable, CustomStringConvertible {
     package var isCancelled: Bool
     /// The connection broke before the node had said how the build ended.
     package private(set) var isConnectionLost = false
+    /// The node still runs a build with this reference, as it has not noticed yet that its connection broke.
+    private(set) var isReferenceInUse = false
 
     package init(message: String, sources: [Source] = [], isCancelled: Bool = false) {
         self.message = message
@@ -48,6 +50,7 @@ package struct BuildFailure: Error, Sendable, CustomStringConvertible {
         if error.code != .unknown { message = "\(error.code): \(message)" }
         isCancelled = error.code == .cancelled
         isConnectionLost = error.code == .unavailable
+        isReferenceInUse = error.code == .alreadyExists
         sources = status.details.compactMap { detail in
             guard detail.typeURL.hasSuffix("errdefs.Source+json") else { return nil }
             return (try? JSONDecoder().decode(SourceDetail.self, from: detail.value))?.source

@@ -16,6 +16,7 @@ package struct NodeConnection: Sendable {
 
     package let address: NodeAddress
     package let client: GRPCClient<Transport>
+    let transport: Transport
 
     package var control: Moby_Buildkit_V1_Control.Client<Transport> { .init(wrapping: client) }
     package var bridge: Moby_Buildkit_V1_Frontend_LLBBridge.Client<Transport> { .init(wrapping: client) }
@@ -53,13 +54,14 @@ package struct NodeConnection: Sendable {
     ) async throws -> Result {
         let context = try tls.map { tls throws(CallFailure) in try tls.context() }
         let (address, socket) = try await connect(anyOf: addresses)
+        let transport = Self.transport(over: socket, to: address, tls, context)
         do {
-            return try await withGRPCClient(transport: transport(over: socket, to: address, tls, context)) { client in
-                try await body(NodeConnection(address: address, client: client))
+            return try await withGRPCClient(transport: transport) { client in
+                try await body(NodeConnection(address: address, client: client, transport: transport))
             }
         } catch let error as RuntimeError where error.code == .clientIsStopped {
             // grpc-swift 2.4 fails calls under way with `unavailable`, and later ones with this error of another type.
-            throw UnreachableError(failures: [.init(address: address, reason: "the connection has ended")])
+            throw UnreachableError(endedAt: address)
         }
     }
 
@@ -151,5 +153,12 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
         }
         return "no node reachable: " + failures.map { "\($0.address) (\($0.reason))" }.joined(separator: ", ")
             + "; start one with `peerbuild node`, or name another with --addr or PEERBUILD_HOST"
+    }
+}
+
+extension UnreachableError {
+    /// A call was made after the connection had ended.
+    init(endedAt address: NodeAddress) {
+        self.init(failures: [Failure(address: address, reason: "the connection has ended")])
     }
 }

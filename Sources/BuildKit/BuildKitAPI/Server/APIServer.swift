@@ -10,6 +10,9 @@ package final class APIServer: Sendable {
     /// Flow-control window of a connection and of each stream; at 64 KiB a context upload waits for round trips.
     static let windowBytes = 4 << 20
 
+    /// For TCP connections without a call. A Unix socket has none: the docker-container driver of buildx cannot reconnect.
+    private static let idleTimeout = Duration.seconds(600)
+
     /// The bounds of every connection on which the gateway API is served.
     static let limits = {
         var limits = HTTP2Limits()
@@ -28,19 +31,20 @@ package final class APIServer: Sendable {
     private let servers: [GRPCServer<HTTP2ServerTransport>]
     private let shutdown: ServerShutdown
     private let builds: BuildRegistry
+    private let tls: CurrentTLS?
 
     /// Binds and listens on every address; clients may connect from now on and are answered once `run` is called.
     ///
     /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode. Without `running` clients can
-    /// attach to the builds of this server only.
+    /// attach to the builds of this server only. The health service answers `NOT_SERVING` while the node `isJoining`.
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
         live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(),
-        logger: Logger
+        isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
-        let secured = try tls.map { tls throws(APIServerError) in try tls.context() }
+        let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
         let handshakes = HandshakeLog(logger: logger)
         var sockets: [ListeningSocket] = []
         var transports: [HTTP2ServerTransport] = []
@@ -64,7 +68,7 @@ package final class APIServer: Sendable {
                 logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
-            HealthService(door: door),
+            HealthService(door: door, isJoining: isJoining),
             ClusterService(cluster: cluster),
             BuildsService(history: history, own: builds, cluster: running, live: live, door: door, shutdown: shutdown),
         ]
@@ -72,6 +76,7 @@ package final class APIServer: Sendable {
         records = BuildRecords(history: history, running: running ?? builds)
         running?.include(builds, at: sockets.map(\.address.description))
         self.builds = builds
+        self.tls = secured
         self.shutdown = shutdown
         self.servers = transports.map {
             GRPCServer(transport: $0, services: services, interceptors: [DoorInterceptor(door: door)])
@@ -79,6 +84,14 @@ package final class APIServer: Sendable {
         self.sockets = sockets
         self.addresses = sockets.map(\.address)
     }
+
+    /// Reads the TLS files again for new connections; established ones are not affected.
+    ///
+    /// - Throws: `APIServerError` if a file cannot be used; the previous certificates stay in use.
+    package func reloadTLS() throws(APIServerError) { try tls?.reload() }
+
+    /// The Unix time at which the certificate in use expires; nil without TLS.
+    package var certificateExpiry: Int? { tls?.context.expiry }
 
     /// Serves until `stop` was called and its time is over, or the task is cancelled.
     package func run() async throws {
@@ -127,13 +140,17 @@ package final class APIServer: Sendable {
 
     /// The socket belongs to the transport, which closes it.
     private static func transport(
-        on socket: ListeningSocket, _ tls: TLSContext?, _ handshakes: HandshakeLog
+        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog
     ) throws(APIServerError) -> HTTP2ServerTransport {
         let isTCP = if case .tcp = socket.address { true } else { false }
+        var limits = Self.limits
+        if isTCP { limits.idleTimeout = idleTimeout }
+        var provider: HTTP2ServerTransport.TLSProvider?
+        if isTCP, let tls { provider = { tls.context } }
         do throws(SocketError) {
             return try HTTP2ServerTransport(
-                listening: socket.descriptor, isShared: socket.isInherited, tls: isTCP ? tls : nil, limits: limits,
-                handshakeFailed: handshakes.failed)
+                listening: socket.descriptor, isShared: socket.isInherited, tls: provider, limits: limits,
+                observer: { handshakes.log($0, client: $1, reason: $2) })
         } catch {
             throw .cannotListen(socket.address, call: error.call, reason: error.reason)
         }

@@ -1,4 +1,5 @@
 internal import HTTP2
+internal import Synchronization
 
 /// Files for mutual TLS: clients must show a certificate that the authority signed.
 package struct APITLS: Sendable, Hashable {
@@ -25,5 +26,25 @@ package struct APITLS: Sendable, Hashable {
                 }
             throw .unreadableTLSFile(option: option, path: error.path, reason: error.reason)
         }
+    }
+}
+
+/// The TLS context for new connections, which a reload replaces.
+final class CurrentTLS: Sendable {
+    private let files: APITLS
+    private let current: Mutex<TLSContext>
+
+    init(_ files: APITLS) throws(APIServerError) {
+        self.files = files
+        let context = try files.context()
+        current = Mutex(context)
+    }
+
+    var context: TLSContext { current.withLock { $0 } }
+
+    /// Reads the files again; after an error the context stays as it is.
+    func reload() throws(APIServerError) {
+        let context = try files.context()
+        current.withLock { $0 = context }
     }
 }

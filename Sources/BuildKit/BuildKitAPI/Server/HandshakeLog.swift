@@ -1,7 +1,7 @@
 internal import Logging
 internal import Synchronization
 
-/// Logs failed TLS handshakes of clients, each reason at most once a minute.
+/// Logs failed TLS handshakes and dropped connections of clients, each reason at most once a minute.
 final class HandshakeLog: Sendable {
     private static let period = Duration.seconds(60)
 
@@ -11,7 +11,7 @@ final class HandshakeLog: Sendable {
 
     init(logger: Logger) { self.logger = logger }
 
-    func failed(client: String, reason: String) {
+    func log(_ event: String, client: String, reason: String) {
         let suppressed = reasons.withLock { reasons -> Int? in
             if let last = reasons[reason], .now < last.logged + Self.period {
                 reasons[reason]?.suppressed += 1
@@ -21,7 +21,7 @@ final class HandshakeLog: Sendable {
         }
         guard let suppressed else { return }
         logger.warning(
-            "TLS handshake failed",
+            "\(event)",
             metadata: ["client": "\(client)", "reason": "\(reason)", "suppressed": "\(suppressed)"])
     }
 }

@@ -3,7 +3,7 @@ internal import GRPCCore
 internal import Ports
 internal import SwiftProtobuf
 
-/// `grpc.health.v1.Health`: a node that answers is serving, unless it turns new clients away.
+/// `grpc.health.v1.Health`: a node that answers is serving, unless it turns new clients away or has not joined yet.
 struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
     /// Services that may be asked for by name; the empty name is the whole server.
     private static let names: Set<String> = [
@@ -14,9 +14,10 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
     private static let watchPeriod = Duration.milliseconds(250)
 
     var door = ClientDoor()
+    var isJoining: @Sendable () -> Bool = { false }
 
     private var status: Grpc_Health_V1_HealthCheckResponse.ServingStatus {
-        door.refusal == nil ? .serving : .notServing
+        door.refusal == nil && !isJoining() ? .serving : .notServing
     }
 
     func check(

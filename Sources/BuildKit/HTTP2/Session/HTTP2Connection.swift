@@ -22,9 +22,11 @@ final class HTTP2Connection: @unchecked Sendable {
     private var awoken: [CheckedContinuation<Void, Never>] = []
 
     /// Whether the peer has said anything.
-    var hasHeard: Bool { locked { hasReceived } }
+    var hasHeard: Bool { receivedBytes > 0 }
+    /// The bytes of HTTP/2 that the peer has sent.
+    var receivedBytes: Int { locked { byteCount } }
 
-    private var hasReceived = false
+    private var byteCount = 0
     private var senders = WaitList()
     private var observers = WaitList()
     var mayHaveOutput = true
@@ -85,7 +87,7 @@ final class HTTP2Connection: @unchecked Sendable {
         locked {
             guard phase != .closed, let session else { return false }
             mayHaveOutput = true
-            hasReceived = true
+            byteCount += bytes.count
             guard let reason = session.receive(bytes) else { return phase != .parting }
             part(RPCError(code: .unavailable, message: "the connection ended: \(reason)"))
             return false

@@ -1,4 +1,6 @@
-/// Bounds of one connection: each protects this process from its peer and lets an honest peer live.
+internal import Admission
+
+/// Bounds of a listener and of each connection: each protects this process from its peer and lets an honest peer live.
 package struct HTTP2Limits: Sendable {
     /// Bytes that the peer may send on one stream, and on all together, before any of them was read.
     package var windowBytes = 4 << 20
@@ -16,6 +18,13 @@ package struct HTTP2Limits: Sendable {
     package var unsentBytesMax = 256 << 10
     /// How long a handler whose client is gone may take to end by itself before its task is cancelled.
     package var cancellationGrace = Duration.seconds(2)
+
+    /// Connections of a listener that have not finished their TLS handshake or, without TLS, have not made a call yet.
+    package var pendingConnectionsMax = DescriptorLimit.share(256, atMostOneIn: 16)
+    /// All other connections of a listener; more are closed at once.
+    package var connectionsMax = DescriptorLimit.share(4_096, atMostOneIn: 4)
+    /// A server closes a connection that has had no call for this long; nil for never.
+    package var idleTimeout: Duration?
 
     /// Seconds are long enough for a handshake over a bad line, short enough that silent connections don't pile up.
     static let openingPatience = Duration.seconds(20)

@@ -66,6 +66,15 @@ package final class TLSContext: @unchecked Sendable {
 
     deinit { SSL_CTX_free(pointer) }
 
+    /// The Unix time at which the own certificate expires; nil without one.
+    package var expiry: Int? {
+        var time = tm()
+        guard let certificate = SSL_CTX_get0_certificate(pointer),
+            ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &time) == 1
+        else { return nil }
+        return timegm(&time)
+    }
+
     /// `h2` as ALPN lists it.
     static let http2: [UInt8] = [2, UInt8(ascii: "h"), UInt8(ascii: "2")]
 
@@ -100,6 +109,8 @@ package final class TLSContext: @unchecked Sendable {
         if let path = files.key {
             // Also fails when the key is not the certificate's.
             try check(.key, path) { SSL_CTX_use_PrivateKey_file(pointer, path, SSL_FILETYPE_PEM) }
+            // A key of another algorithm than the certificate's passes the call above.
+            if files.certificate != nil { try check(.key, path) { SSL_CTX_check_private_key(pointer) } }
         }
     }
 

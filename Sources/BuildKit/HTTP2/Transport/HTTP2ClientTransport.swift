@@ -47,6 +47,9 @@ package final class HTTP2ClientTransport: ClientTransport {
         await connection.run(over: channel)
     }
 
+    /// The bytes of HTTP/2 that the server has sent; 0 if no server has accepted the connection.
+    package var receivedBytes: Int { connection.receivedBytes }
+
     package func beginGracefulShutdown() { connection.beginShutdown() }
 
     package func withStream<T: Sendable>(

@@ -1,3 +1,4 @@
+internal import Admission
 package import GRPCCore
 internal import Glibc
 internal import Synchronization
@@ -8,7 +9,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     package typealias Bytes = [UInt8]
 
     private enum Source {
-        case listener(Socket, TLSContext?)
+        case listener(Socket, TLSProvider?)
         case tunnel(HTTP2Tunnel)
     }
 
@@ -17,31 +18,44 @@ package final class HTTP2ServerTransport: ServerTransport {
         var connections: [ObjectIdentifier: HTTP2Connection] = [:]
     }
 
+    /// The calls in progress on one connection, and when their number last changed.
+    private final class Activity: Sendable {
+        private let state = Mutex((calls: 0, changed: ContinuousClock.now))
+
+        var idleTime: Duration { state.withLock { $0.calls > 0 ? .zero : .now - $0.changed } }
+
+        func add(calls: Int) { state.withLock { $0 = ($0.calls + calls, .now) } }
+    }
+
     /// How long to wait for free descriptors before the next connection is accepted.
     private static let scarcityPause = Duration.milliseconds(100)
 
     private let source: Source
     private let watch: SocketWatch?
     private let limits: HTTP2Limits
-    private let handshakeFailed: HandshakeObserver
+    private let observer: Observer
+    private let table: ConnectionTable
     private let handles = CancellationHandles()
     private let state = Mutex(State())
 
-    /// Gets the address of a client whose TLS handshake failed, and the reason.
-    package typealias HandshakeObserver = @Sendable (_ client: String, _ reason: String) -> Void
+    /// Returns the context for a new connection, so that certificates can be replaced.
+    package typealias TLSProvider = @Sendable () -> TLSContext
+    /// Gets what happened to a client's connection, the client's address, and the reason.
+    package typealias Observer = @Sendable (_ event: String, _ client: String, _ reason: String) -> Void
 
     /// Serves a socket that listens already; it belongs to the transport from now on.
     ///
     /// A socket that `isShared` with another process still listens there when the transport has stopped.
     package init(
-        listening descriptor: Int32, isShared: Bool = false, tls: TLSContext?, limits: HTTP2Limits = HTTP2Limits(),
-        handshakeFailed: @escaping HandshakeObserver = { _, _ in }
+        listening descriptor: Int32, isShared: Bool = false, tls: TLSProvider?, limits: HTTP2Limits = HTTP2Limits(),
+        observer: @escaping Observer = { _, _, _ in }
     ) throws(SocketError) {
         let watch = try SocketWatch()
         self.watch = watch
         source = .listener(try Socket(descriptor, on: watch, isShared: isShared), tls)
         self.limits = limits
-        self.handshakeFailed = handshakeFailed
+        self.observer = observer
+        table = ConnectionTable(limits, observer: observer)
     }
 
     /// Serves the one client at the other end of a tunnel.
@@ -49,7 +63,8 @@ package final class HTTP2ServerTransport: ServerTransport {
         source = .tunnel(tunnel)
         watch = nil
         limits = tunnel.connection.limits
-        handshakeFailed = { _, _ in }
+        observer = { _, _, _ in }
+        table = ConnectionTable(tunnel.connection.limits) { _, _, _ in }
     }
 
     package func listen(
@@ -64,7 +79,11 @@ package final class HTTP2ServerTransport: ServerTransport {
             defer { socket.close() }
             try await withThrowingDiscardingTaskGroup { group in
                 while let descriptor = try await accept(socket) {
-                    group.addTask { await self.serve(descriptor, tls, streamHandler) }
+                    guard let watch, let client = try? Socket(descriptor, on: watch) else { continue }
+                    let entry = table.add(client)
+                    group.addTask { await self.serve(client, entry, tls, streamHandler) }
+                    // An evicted connection keeps its descriptor until its task has ended.
+                    while table.isEvicting { try await Task.sleep(for: .milliseconds(1)) }
                 }
             }
         }
@@ -75,7 +94,11 @@ package final class HTTP2ServerTransport: ServerTransport {
             state.isStopping = true
             return Array(state.connections.values)
         }
-        if case .listener(let socket, _) = source { socket.close() }
+        if case .listener(let socket, let tls) = source {
+            socket.close()
+            // Connections that are still in their handshake cannot be sent a GOAWAY.
+            while tls != nil, table.evictPending() != nil {}
+        }
         for connection in connections { connection.beginShutdown() }
         handles.cancelAll()
     }
@@ -87,6 +110,8 @@ package final class HTTP2ServerTransport: ServerTransport {
                 return try await socket.accept()
             } catch let error as SocketError where Self.isScarcity(error.number) {
                 // Clients wait in the kernel's queue until others have left.
+                observer("cannot accept a connection", "-", error.reason)
+                table.evictPending()
                 try await Task.sleep(for: Self.scarcityPause)
             }
         }
@@ -96,33 +121,60 @@ package final class HTTP2ServerTransport: ServerTransport {
         [EMFILE, ENFILE, ENOBUFS, ENOMEM, EPERM, EPROTO, ENETDOWN, EHOSTUNREACH, ENETUNREACH].contains(number)
     }
 
-    private func serve(_ descriptor: Int32, _ tls: TLSContext?, _ handler: @escaping IncomingCall.Handler) async {
-        guard let watch, let socket = try? Socket(descriptor, on: watch) else { return }
-        defer { socket.close() }
+    private func serve(
+        _ socket: Socket, _ entry: EvictionQueue.Entry, _ tls: TLSProvider?, _ handler: @escaping IncomingCall.Handler
+    ) async {
+        defer {
+            socket.close()
+            table.remove(entry)
+        }
         socket.noticeLostPeers()
+        let peer = socket.peerName
+        let channel = tls.map { TLSChannel(socket, $0(), name: nil) }
+        if let channel { guard await shakeHands(channel, with: peer), table.establish(entry) else { return } }
         let connection = HTTP2Connection(.server, limits: limits)
-        connection.locked { connection.caller = socket.peerProcess }
+        let caller = channel?.peerCommonName.map { "CN=\($0),\(peer)" } ?? socket.peerProcess
+        connection.locked { connection.caller = caller }
         guard add(connection) else { return }
         defer { remove(connection) }
+        let activity = Activity()
+        async let _: Void = closeWhenIdle(connection, socket, activity)
         await withDiscardingTaskGroup { group in
             group.addTask {
-                guard let tls else { return await connection.run(over: socket) }
-                let channel = TLSChannel(socket, tls, name: nil)
-                let client = socket.peerName
-                do {
-                    try await withTimeLimit(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
-                        try await channel.shakeHands()
-                    }
-                } catch {
-                    // The TCP health checks of load balancers send nothing.
-                    if channel.hasReceived { self.handshakeFailed(client, (error as? TLSError)?.reason ?? "\(error)") }
-                    return connection.close(.handshakeFailed)
-                }
-                let caller = channel.peerCommonName.map { "CN=\($0),\(socket.peerName)" }
-                connection.locked { connection.caller = caller }
-                await connection.run(over: channel)
+                if let channel { await connection.run(over: channel) } else { await connection.run(over: socket) }
             }
-            await serve(connection, peer: socket.peerName, handler)
+            await serve(connection, peer: peer) { [table] stream, context in
+                guard table.establish(entry) else { return socket.close() }
+                activity.add(calls: 1)
+                await handler(stream, context)
+                activity.add(calls: -1)
+            }
+        }
+    }
+
+    private func shakeHands(_ channel: TLSChannel<Socket>, with client: String) async -> Bool {
+        do {
+            try await withTimeLimit(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
+                try await channel.shakeHands()
+            }
+            return true
+        } catch {
+            // The TCP health checks of load balancers send nothing.
+            if channel.hasReceived {
+                observer("TLS handshake failed", client, (error as? TLSError)?.reason ?? "\(error)")
+            }
+            return false
+        }
+    }
+
+    /// Sends GOAWAY after the idle timeout, and closes the socket if the client does not react.
+    private func closeWhenIdle(_ connection: HTTP2Connection, _ socket: Socket, _ activity: Activity) async {
+        guard let timeout = limits.idleTimeout else { return }
+        while (try? await Task.sleep(for: max(.zero, timeout - activity.idleTime))) != nil {
+            guard activity.idleTime >= timeout else { continue }
+            connection.beginShutdown()
+            try? await Task.sleep(for: HTTP2Limits.partingPatience)
+            if activity.idleTime >= timeout { return socket.close() }
         }
     }
 
@@ -148,8 +200,4 @@ package final class HTTP2ServerTransport: ServerTransport {
     private func remove(_ connection: HTTP2Connection) {
         state.withLock { _ = $0.connections.removeValue(forKey: ObjectIdentifier(connection)) }
     }
-}
-
-extension RPCError {
-    fileprivate static let handshakeFailed = RPCError(code: .unavailable, message: "the TLS handshake failed")
 }

@@ -1,7 +1,7 @@
 /// A control group that may bound this process's memory, of version 2 or 1 (cgroups(7)).
 struct MemoryGroup: Hashable, Sendable {
     private static let mountPoint = "/sys/fs/cgroup"
-    private static let controller = "memory"
+    static let controller = "memory"
     /// Deepest nesting that is looked at.
     private static let depthMax = 16
 
@@ -13,7 +13,7 @@ struct MemoryGroup: Hashable, Sendable {
     ///
     /// `text` is that of `/proc/self/cgroup`. In a container the path may be one of the machine outside; of its groups
     /// only the outermost is there then, which is the container's own.
-    static func around(cgroup text: String) -> [MemoryGroup] {
+    static func around(cgroup text: String, controller: String = controller) -> [MemoryGroup] {
         var unified: [MemoryGroup] = []
         for line in text.split(separator: "\n") {
             let fields = line.split(separator: ":", maxSplits: 2, omittingEmptySubsequences: false)

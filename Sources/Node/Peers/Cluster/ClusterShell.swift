@@ -37,6 +37,9 @@ package actor ClusterShell: PeerDialer {
     /// Changes and records that may wait for the rest of the node: some minutes' worth in a cluster of hundreds.
     static let newsMax = 65_536
 
+    /// How long a member that has left is still shown: an autoscaler replaces many nodes a day.
+    private static let leftShownFor = Duration.seconds(300)
+
     /// What the rest of the node is told, in the order in which it happened.
     enum News: Sendable {
         case changed(MemberChange)
@@ -159,8 +162,11 @@ package actor ClusterShell: PeerDialer {
     /// All members ever heard of, this node included, by name.
     package var allMembers: [Member] { hasGivenUp ? [state.own] : state.members }
 
-    /// The same, with the instant that their load's age is counted to.
-    package var membersNow: ([Member], MonotonicInstant) { (allMembers, shell.assumeIsolated { $0.now }) }
+    /// The same without those that left long ago, with the instant that their load's age is counted to.
+    package var membersNow: ([Member], MonotonicInstant) {
+        let now = shell.assumeIsolated { $0.now }
+        return (hasGivenUp ? [state.own] : state.members(leftWithin: Self.leftShownFor, at: now), now)
+    }
 
     /// Serves a member's push/pull.
     package func serveExchange(_ stream: any PeerStream) async throws { try await shell.serveExchange(stream) }
@@ -232,6 +238,7 @@ package actor ClusterShell: PeerDialer {
     /// What may happen often and is logged once a minute.
     private enum Cause: Hashable {
         case seed(PeerAddress)
+        case ownSeed(PeerAddress)
         case refusal(PeerAddress)
         case stall, clock, records, malformed, identity, givenUp, address, blocked, members, overload
     }
@@ -263,6 +270,9 @@ package actor ClusterShell: PeerDialer {
     private func log(_ notice: GossipNotice) {
         switch notice {
         case .seedUnreachable(let address):
+            if case .handshakeFailed(_, WireError.selfDialed) = links.assumeIsolated({ $0.dialFailure(at: address) }) {
+                return log(.ownSeed(address), .info, "seed \(address) led to this node itself; retrying")
+            }
             let refusal = refusal(by: address)
             let silence = "seed \(address) does not answer; check that a node runs there with that --bind"
             log(refusal == nil ? .seed(address) : .refusal(address), .warning, "\(refusal ?? silence); retrying")

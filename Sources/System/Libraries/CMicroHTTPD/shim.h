@@ -3,21 +3,23 @@
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
 #include <microhttpd.h>
+#include <string.h>
 
 // How Swift names the cases of these enums depends on the library's version.
 static const enum MHD_Result peerbuild_http_yes = MHD_YES, peerbuild_http_no = MHD_NO;
 static const enum MHD_ValueKind peerbuild_http_header = MHD_HEADER_KIND, peerbuild_http_query = MHD_GET_ARGUMENT_KIND;
 static const enum MHD_ResponseMemoryMode peerbuild_http_copy = MHD_RESPMEM_MUST_COPY;
+static const enum MHD_ConnectionNotificationCode peerbuild_http_started = MHD_CONNECTION_NOTIFY_STARTED;
 
 /// Serves a listening socket with a thread for each connection. The three PEM texts are all NULL, or none is.
 static inline struct MHD_Daemon *peerbuild_http_start(
-    int socket, MHD_AccessHandlerCallback answer, void *context, unsigned connections, unsigned connections_per_address,
+    int socket, MHD_AccessHandlerCallback answer, MHD_NotifyConnectionCallback notify, void *context, unsigned connections,
     size_t head_bytes, unsigned idle_seconds, const char *authority, const char *certificate, const char *key) {
     unsigned flags = MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_THREAD_PER_CONNECTION | MHD_USE_ITC;
     struct MHD_OptionItem options[] = {
         {MHD_OPTION_LISTEN_SOCKET, socket, NULL},
         {MHD_OPTION_CONNECTION_LIMIT, connections, NULL},
-        {MHD_OPTION_PER_IP_CONNECTION_LIMIT, connections_per_address, NULL},
+        {MHD_OPTION_NOTIFY_CONNECTION, (intptr_t)notify, context},
         {MHD_OPTION_CONNECTION_MEMORY_LIMIT, (intptr_t)head_bytes, NULL},
         {MHD_OPTION_CONNECTION_TIMEOUT, idle_seconds, NULL},
         {key ? MHD_OPTION_HTTPS_MEM_KEY : MHD_OPTION_END, 0, (void *)key},
@@ -39,6 +41,29 @@ static inline int peerbuild_http_socket(struct MHD_Connection *connection) {
 static inline void peerbuild_http_restart_idle_time(struct MHD_Connection *connection, unsigned idle_seconds) {
     MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, 0u);
     MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, idle_seconds);
+}
+
+/// Parses PEM texts into credentials, which the caller frees; returns 0 or an error of GnuTLS.
+static inline int peerbuild_http_credentials(
+    const char *authority, const char *certificate, const char *key, gnutls_certificate_credentials_t *credentials) {
+    gnutls_datum_t trusted = {(unsigned char *)authority, (unsigned)strlen(authority)};
+    gnutls_datum_t chain = {(unsigned char *)certificate, (unsigned)strlen(certificate)};
+    gnutls_datum_t secret = {(unsigned char *)key, (unsigned)strlen(key)};
+    int status = gnutls_certificate_allocate_credentials(credentials);
+    if (status < 0) return status;
+    status = gnutls_certificate_set_x509_trust_mem(*credentials, &trusted, GNUTLS_X509_FMT_PEM);
+    if (status >= 0) status = gnutls_certificate_set_x509_key_mem(*credentials, &chain, &secret, GNUTLS_X509_FMT_PEM);
+    if (status >= 0) return 0;
+    gnutls_certificate_free_credentials(*credentials);
+    return status;
+}
+
+/// Gives a connection other credentials than the daemon's, before its handshake.
+static inline void peerbuild_http_use_credentials(
+    struct MHD_Connection *connection, gnutls_certificate_credentials_t credentials) {
+    const union MHD_ConnectionInfo *info = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
+    if (info && info->tls_session)
+        gnutls_credentials_set((gnutls_session_t)info->tls_session, GNUTLS_CRD_CERTIFICATE, credentials);
 }
 
 /// Whether the client has shown a certificate for clients that is valid now and that the authority signed.

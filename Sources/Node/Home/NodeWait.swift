@@ -1,0 +1,70 @@
+internal import ClusterModel
+internal import Gossip
+internal import LLB
+internal import OCI
+internal import Solver
+internal import Synchronization
+
+/// Lets steps wait for a node that can run them (`--placement-timeout`), and counts them for autoscalers.
+final class NodeWait: Sendable {
+    /// Time between two checks of a waiting step.
+    static let period = Duration.milliseconds(250)
+    /// A node that has failed the step is expected to be declared dead within this time, if it is.
+    ///
+    /// If it is still there afterwards, the step stops waiting and reports that failure.
+    private static let failureDetection = Duration.seconds(15)
+
+    enum Outcome {
+        /// The step did not wait: a node can run it, or it is not a step that waits.
+        case notNeeded
+        case nodeAppeared
+        /// Also after cancellation.
+        case timedOut
+    }
+
+    private let timeout: Duration
+    private let placer: Placer
+    private let counts = Mutex<[String: Int]>([:])
+
+    init(timeout: Duration, placer: Placer) {
+        self.timeout = timeout
+        self.placer = placer
+    }
+
+    /// The steps that wait now, by the architecture of the node that they need.
+    var waiting: [String: Int] { counts.withLock { $0 } }
+
+    /// Returns when some node satisfies one of the `choices`, or after the timeout.
+    func wait(for work: Dispatcher.Work, _ choices: [PlacementConstraints]) async -> Outcome {
+        // Optional devices are not waited for, nor is another node for a step that has to stay at its coordinator.
+        guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.seeksDevices,
+            let first = choices.first, first.coordinator == nil, (first.platform ?? .host).os == "linux"
+        else { return .notNeeded }
+        let architecture = first.nativeArchitecture ?? Platform.host.architecture
+        guard UnplacedSteps.architectures.contains(architecture),
+            await !canPlace(choices, excluding: work.assignment.excluded)
+        else { return .notNeeded }
+
+        let line = "waiting up to \(timeout.components.seconds) s for a node with a slot for \(first.summary)"
+        work.feed.status(id: line, name: "", current: 0, total: 0, done: false)
+        counts.withLock { $0[architecture, default: 0] += 1 }
+        defer {
+            counts.withLock { $0[architecture, default: 0] -= 1 }
+            work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+        }
+        let start = ContinuousClock.now
+        while .now - start < timeout, (try? await Task.sleep(for: Self.period)) != nil {
+            if await canPlace(choices, excluding: work.assignment.excluded) { return .nodeAppeared }
+            if .now - start > Self.failureDetection, await canPlace(choices, excluding: []) { break }
+        }
+        return .timedOut
+    }
+
+    private func canPlace(_ choices: [PlacementConstraints], excluding excluded: [PeerID]) async -> Bool {
+        for var constraints in choices {
+            constraints.excludedNodes += excluded
+            if await placer.canPlace(constraints) { return true }
+        }
+        return false
+    }
+}
