@@ -277,6 +277,7 @@ let package = Package(
         tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
         tests("StepInputsTests", ["LLB", "OCI", "StepInputs", "Transfer", protobuf]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
+        tests("AdmissionTests", ["Admission"]),
         tests("TasksTests", ["Tasks"]),
         tests("TelemetryTests", ["Telemetry", "TraceExport"]),
         tests("FilesTests", ["Files", "Rootless"]),

@@ -32,6 +32,8 @@ internal import Worker
         func read(_ text: String) throws -> NodeConfiguration {
             try ConfigurationFile.settings(in: "[cluster]\n" + text, path: "f").configuration(hostName: "h")
         }
+        let pool = try read("slots = 0\nseed-timeout = \"5s\"\nplacement-timeout = \"10m\"")
+        #expect(pool.slots == 0 && pool.seedSeconds == 5 && pool.placementSeconds == 600)
         let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
         #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60 && good.drainSeconds == 7_200)
         #expect(

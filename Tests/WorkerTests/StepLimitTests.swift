@@ -41,6 +41,13 @@ internal import Testing
         #expect(limits(isUnified: true, pod) == [1_536, 2_000, 3_000])
         let small = ["/sys/fs/cgroup/memory/memory.stat": "rss 5\nhierarchical_memory_limit 419430400\n"]
         #expect(limits(isUnified: false, small).first == 200)
+        let unit = ["/proc/self/cgroup": "0::/unit/node\n", "/sys/fs/cgroup/unit/memory.max": "2147483648\n"]
+        #expect(limits(isUnified: true, unit).first == 1_536)
+        let split = [
+            "/proc/self/cgroup": "4:memory:/unit\n0::/\n",
+            "/sys/fs/cgroup/memory/unit/memory.stat": "hierarchical_memory_limit 419430400\n",
+        ]
+        #expect(limits(isUnified: false, split).first == 200)
         let off = made(StepLimits()) { ($0.totalMemoryBytes, $0.pids) = (0, 0) }
         #expect(limits(isUnified: true, pod, off) == [nil, nil, nil])
     }

@@ -1,0 +1,72 @@
+import ClusterModel
+import Testing
+
+@testable import Gossip
+
+/// Joining in the first seconds of a node's life, and through a load balancer.
+struct SeedBalancerTests {
+    private static let seed = Bench.address(9)
+
+    /// Runs a node for 100 s; returns the seconds at which it dialed its seed. A nil `answerer` fails each exchange.
+    private func dials(answeredBy answerer: UInt64?) throws -> [Double] {
+        var configuration = GossipConfiguration()
+        configuration.seedTimeout = .seconds(30)
+        var bench = try Bench(configuration: configuration, seeds: [Self.seed])
+        let start = bench.now
+        var (effects, dials) = (bench.handle(.join(seeds: [Self.seed])), [Double]())
+        while bench.now - start < .seconds(100) {
+            switch effects.popLast() {
+            case .lookUpSeeds: effects += bench.handle(.seedsResolved([Self.seed]))
+            case .exchange(let id, Self.seed, nil, _):
+                dials.append((bench.now - start).inSeconds)
+                effects += bench.handle(
+                    answerer.map { .exchangeAnswered(id, Self.state(of: $0)) } ?? .exchangeFailed(id))
+            case .send(let bytes, _):
+                // The member stays alive.
+                for case .ping(let pulse) in try Codec.decode(bytes) {
+                    effects += bench.receive([.ack(incarnation: 0, pulse, seenAt: nil)], from: answerer ?? 0)
+                }
+            case .some: break
+            case nil:
+                bench.now = try #require(bench.wakeAt)
+                effects = bench.handle(.timer)
+            }
+        }
+        return dials
+    }
+
+    private static func state(of peer: UInt64) -> [UInt8] {
+        let entry = StateMessage.Entry(
+            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, holdings: Holdings())
+        return StateMessage(sender: PeerID(rawValue: peer), bootID: 10, entries: [entry]).encoded()
+    }
+
+    @Test func `a node that is alone retries without backoff until its seed timeout`() throws {
+        let dials = try dials(answeredBy: nil)
+        #expect(dials.count { $0 < 30 } == 120)
+        #expect((3...7).contains(dials.count { $0 >= 30 }))
+    }
+
+    @Test func `a seed is redialed eight times if whoever answers has another address`() throws {
+        #expect(try dials(answeredBy: 2) == [0, 0.25, 0.75, 1.75, 3.75, 7.75, 15.75, 31.75, 63.75])
+        #expect(try dials(answeredBy: 9) == [0])
+    }
+
+    @Test func `a member that has left is hidden after a while, and a dead one is not`() throws {
+        var bench = try Bench(peers: [2, 3])
+        _ = bench.receive([Bench.claim(.left, 2, by: 2)], from: 2)
+        _ = bench.run(for: .seconds(60))
+        let states = [61, 59].map { bench.node.members(leftWithin: .seconds($0), at: bench.now).map(\.state) }
+        #expect(states == [[.alive, .left, .dead], [.alive, .dead]])
+    }
+
+    @Test func `unplaced steps are gossiped, and cost bytes only while there are some`() throws {
+        var pulse = CodecTests.pulse
+        let plain = Codec.encode([Record.ping(pulse)])
+        pulse.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
+        let bytes = Codec.encode([Record.ping(pulse)])
+        #expect(try Codec.decode(bytes) == [.ping(pulse)] && bytes.count == plain.count + 8)
+        #expect(pulse.load.unplaced.counts == ["arm64": 3, "loong64": 96])
+        #expect(pulse.load.isNews(after: CodecTests.load))
+    }
+}
