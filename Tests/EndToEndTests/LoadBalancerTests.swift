@@ -38,7 +38,10 @@ extension EndToEnd {
             }
 
             /// Starts a build, calls `fault` with its coordinator while a step runs, and expects the right result.
-            func buildThrough(_ word: String, fault: (TestNode) async throws -> Void) async throws {
+            ///
+            /// - Returns: the client's standard error.
+            @discardableResult
+            func buildThrough(_ word: String, fault: (TestNode) async throws -> Void) async throws -> String {
                 let context = try workspace.context(
                     "FROM base\nCOPY word /\nRUN echo begun && sleep 2 && cp word out\nFROM scratch\nCOPY --from=0 /out /",
                     ["word": word])
@@ -55,6 +58,7 @@ extension EndToEnd {
                 let result = try await build.end(within: 120)
                 try #require(result.status == 0 && result.errors.contains("is gone"), "\(result.errors)")
                 #expect(try workspace.text(of: context + "-out/out") == word)
+                return result.errors
             }
 
             /// The node's machine falls silent, without a reset.
@@ -70,7 +74,10 @@ extension EndToEnd {
                 _ = try await deployment.startHAProxy(
                     replacing: isFullSize ? [:] : ["tcp-ut 15s": "tcp-ut 2s", "srvtcpka-idle 5s": "srvtcpka-idle 1s"])
                 try await deployment.buildThrough("killed") { try await $0.crash() }
-                try await deployment.buildThrough("power") { try await deployment.cutPower(of: $0) }
+                let errors = try await deployment.buildThrough("power") { try await deployment.cutPower(of: $0) }
+                // HAProxy has to close the connection, for buildx has no timeout of its own. Version 2.6.12 does not if
+                // tcp-ut is on a default-server line.
+                #expect(!errors.contains("no answer for"), "\(errors)")
             }
         }
 
@@ -93,7 +100,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let deployment = try await Deployment(in: workspace)
                 _ = try await deployment.startHAProxy(replacing: [
-                    "default-server tcp-ut 15s": "", "option srvtcpka": "",
+                    " tcp-ut 15s": "", "option srvtcpka": "",
                 ])
                 try await deployment.buildThrough("power") { try await deployment.cutPower(of: $0) }
             }

@@ -7,7 +7,9 @@ import Testing
 struct SeedBalancerTests {
     private static let seed = Bench.address(9)
 
-    /// Runs a node for 100 s; returns the seconds at which it dialed its seed. A nil `answerer` fails each exchange.
+    /// Runs a node for 100 s; returns the seconds at which it dialed its seed.
+    ///
+    /// A nil `answerer` fails each exchange.
     private func dials(answeredBy answerer: UInt64?) throws -> [Double] {
         var configuration = GossipConfiguration()
         configuration.seedTimeout = .seconds(30)

@@ -10,7 +10,9 @@ package final class APIServer: Sendable {
     /// Flow-control window of a connection and of each stream; at 64 KiB a context upload waits for round trips.
     static let windowBytes = 4 << 20
 
-    /// For TCP connections without a call. A Unix socket has none: the docker-container driver of buildx cannot reconnect.
+    /// For TCP connections without a call.
+    ///
+    /// A Unix socket has none: the docker-container driver of buildx cannot reconnect.
     private static let idleTimeout = Duration.seconds(600)
 
     /// The bounds of every connection on which the gateway API is served.
