@@ -44,7 +44,7 @@ extension EndToEnd {
                 let context = try workspace.context("FROM base\nRUN echo $(ulimit -Sn) $(ulimit -Hn) >/limits")
                 let build = [try TestNode.binary(), "build", "--build-context", base.argument, "-o", context + "/out"]
                 try await workspace.check(network.command(on: "a", build + certificates.clientFlags + [context]))
-                // As with buildkitd, a step gets the limits that the daemon was started with.
+                // As with buildkitd and runc 1.4.1, a step gets the limits that the daemon was started with.
                 #expect(try workspace.text(of: context + "/out/limits") == "256 1024\n")
                 let limits = try workspace.text(of: "/proc/\(node.process?.pid ?? 0)/limits")
                 #expect(limits.contains(/Max open files +1024 +1024/))
