@@ -63,6 +63,8 @@ internal import Worker
         func read(_ text: String) throws -> NodeConfiguration {
             try ConfigurationFile.settings(in: "[cluster]\n" + text, path: "f").configuration(hostName: "h")
         }
+        let pool = try read("slots = 0\nseed-timeout = \"5s\"\nplacement-timeout = \"10m\"")
+        #expect(pool.slots == 0 && pool.seedSeconds == 5 && pool.placementSeconds == 600)
         let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
         #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60 && good.drainSeconds == 7_200)
         #expect(
@@ -231,7 +233,7 @@ internal import Worker
     @Test func `all faults of the values are told at once`() throws {
         let command = try NodeCommand.parse([
             "--name", "a b", "--root", "relative", "--addr", "http://x", "--bind", "nowhere", "--join", "x:0",
-            "--slots", "0", "--label", "bare", "--platform", "", "--log-level", "loud", "--tlscert", "/c",
+            "--slots", "4097", "--label", "bare", "--platform", "", "--log-level", "loud", "--tlscert", "/c",
             "--network-mode", "cni", "--network-range", "10.0.0.1/8",
         ])
         let faults = Self.faults { _ = try command.resolved(environment: [:]) }
