@@ -219,8 +219,9 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "HTTPServing", "LivePage", "PeerRuntime", "Telemetry", "TraceExport", "Watching",
+                "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "DockerfileFrontend",
+                "ImageComparison", "OCI",
+                "HTTPServing", "LivePage", "PeerRuntime", "Ports", "Telemetry", "TraceExport", "Watching",
                 "Provenance", "Registry", "Rootless", "Sodium", "TOMLKit", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
@@ -319,8 +320,8 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Provenance",
-                "Worker",
+                "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Ports",
+                "Provenance", "Worker",
                 protobuf, .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ]),
         tests(

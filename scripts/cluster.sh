@@ -2,6 +2,9 @@
 # Gives $peerbuild, $work, start_cluster, restart_node, stop_cluster, address, wait_for_members, run_bundle.
 # $NODE_OPTIONS are more options of each node.
 
+# The machine's own node may have a configuration file.
+export PEERBUILD_CONFIG=${PEERBUILD_CONFIG:-}
+
 work=
 nodes=()
 pids=()

@@ -26,12 +26,23 @@ package struct DockerfileBuild {
         return try await build.run()
     }
 
+    /// What is wrong with the attributes of a request, whatever its Dockerfile says; nil if nothing is.
+    package static func problem(in attributes: [String: String]) -> String? {
+        do throws(DockerfileError) { _ = try BuildOptions(attributes) } catch { return error.message }
+        return nil
+    }
+
     private func run() async throws -> FrontendOutput {
-        let request = try Subrequest.of(options)
-        if request == .describe { return try Subrequest.description() }
         let loader = ContextLoader(options: options, environment: environment, inputs: inputs)
         let loaded = try await loader.load()
-        do { return try await answer(request, loader, loaded) } catch var error as DockerfileError {
+        do {
+            try await refusePolicy(beside: loaded.dockerfile)
+            // Another frontend answers all requests for its files, also those that this one does not know.
+            try checkSyntax(loaded.dockerfile.bytes)
+            try BuildOptions.checkCapabilities(options.attributes, includingForwarded: true)
+            let request = try Subrequest.of(options)
+            return request == .describe ? try Subrequest.description() : try await answer(request, loader, loaded)
+        } catch var error as DockerfileError {
             error.source = loaded.dockerfile
             throw error
         }
@@ -65,10 +76,23 @@ package struct DockerfileBuild {
         }
     }
 
-    private func checkSyntax(_ directives: ParserDirectives) throws(DockerfileError) {
+    /// Fails if the client cannot evaluate build policies and could not look for one itself, as in a Git context.
+    private func refusePolicy(beside source: DockerfileSource) async throws {
+        let name = source.filename + ".rego"
+        guard options.attributes["peerbuild.refuse-policy"] != nil,
+            try await environment.readFile(name, in: source.definition) != nil
+        else { return }
+        throw DockerfileError(
+            .invalidAttribute,
+            "the context has the build policy \(name), which `peerbuild build` cannot evaluate; build with "
+                + "`docker buildx build`, or skip the policy with --policy disabled=true")
+    }
+
+    private func checkSyntax(_ bytes: [UInt8]) throws(DockerfileError) {
         // Whoever gives this has chosen the frontend by its name.
         guard options.attributes["cmdline"] == nil else { return }
-        let named = options.buildArguments["BUILDKIT_SYNTAX"] ?? directives.syntax
+        let written = SyntaxDirective(in: bytes)
+        let named = options.buildArguments["BUILDKIT_SYNTAX"] ?? written?.value
         guard let named, let image = named.split(separator: " ").first else { return }
         let name = (try? Reference(parsing: String(image)))?.name ?? ""
         guard ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"].contains(name) else {
@@ -76,7 +100,7 @@ package struct DockerfileBuild {
                 .unsupportedFrontend(named),
                 "the frontend image \(image) can't be used: only the built-in Dockerfile frontend is; "
                     + "remove the syntax line or name docker/dockerfile",
-                lines: directives.lines["syntax"].map { [LineRange($0, $0)] } ?? [])
+                lines: written.map { [LineRange($0.line, $0.line)] } ?? [])
         }
     }
 
@@ -98,7 +122,6 @@ package struct DockerfileBuild {
         _ loader: ContextLoader, _ loaded: ContextLoader.Loaded, _ wanted: [Platform], _ linter: inout Linter
     ) async throws -> (output: FrontendOutput, last: PlatformConversion) {
         let read = try LineReader.read(loaded.dockerfile.bytes)
-        try checkSyntax(read.directives)
         let file = try ParsedDockerfile(read, &linter)
         let platforms = wanted.isEmpty ? [environment.buildPlatforms.first ?? .host] : wanted
         var output = FrontendOutput(results: [], isMultiPlatform: options.isMultiPlatform, metadata: [:], warnings: [])
@@ -118,8 +141,20 @@ package struct DockerfileBuild {
         }
         output.metadata = ResultMetadata.of(output.results, isMultiPlatform: options.isMultiPlatform)
         output.warnings = conversion.draft.linter.violations.map { warning($0, loaded) }
+        output.warnings += unknownUncachedStages(of: file).map { name in
+            FrontendWarning(
+                vertex: loaded.vertex,
+                short: "--no-cache-filter \(name): \(loaded.dockerfile.filename) has no such stage",
+                detail: "The filter has no effect. `--call targets` lists the stages.", url: "",
+                source: loaded.dockerfile, lines: [])
+        }
         try conversion.draft.linter.check()
         return (output, conversion)
+    }
+
+    private func unknownUncachedStages(of file: ParsedDockerfile) -> [String] {
+        let names = file.stages.enumerated().map { $1.name.isEmpty ? "stage-\($0)" : $1.name.lowercased() }
+        return (options.uncachedStages ?? []).filter { !names.contains($0.lowercased()) }
     }
 
     private func warning(_ violation: Linter.Violation, _ loaded: ContextLoader.Loaded) -> FrontendWarning {

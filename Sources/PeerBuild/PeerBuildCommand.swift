@@ -17,6 +17,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
               peerbuild node             runs a node for builds, buildx and buildctl
               peerbuild status           shows the nodes of the cluster
               peerbuild why              tells why steps of the last build ran again
+              peerbuild doctor           checks this machine and its cluster
             """,
         version: version,
         subcommands: [
@@ -25,7 +26,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             ExplainCommand.self, WhyCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self,
             UncordonCommand.self,
             CordonCommand.self, LeaveCommand.self,
-            KeysCommand.self, StoreCommand.self, VersionCommand.self,
+            KeysCommand.self, StoreCommand.self, DoctorCommand.self, VersionCommand.self,
         ])
 
     static func main() async {
@@ -38,7 +39,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 throw ValidationError(text)
             }
             if let build = plainBuild { return try await build.run() }
-            var command = try parseAsRoot()
+            var command = try parseAsRoot(arguments)
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()
             } else {
@@ -49,10 +50,17 @@ struct PeerBuildCommand: AsyncParsableCommand {
         }
     }
 
+    /// The arguments without the program's name; those of `build` may be written as for buildx.
+    private static var arguments: [String] {
+        let all = CommandLine.arguments.dropFirst()
+        guard let command = all.first, command == "build" || command == "b" else { return Array(all) }
+        return [command] + BuildxSyntax.normalized(Array(all.dropFirst()))
+    }
+
     /// A `build` without a fault, parsed without a look at the options of all other commands.
     private static var plainBuild: BuildCommand? {
         guard CommandLine.arguments.dropFirst().first == "build" else { return nil }
-        return try? BuildCommand.parse(Array(CommandLine.arguments.dropFirst(2)))
+        return try? BuildCommand.parse(Array(arguments.dropFirst()))
     }
 
     private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
@@ -72,7 +80,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
         case is ExitCode, is CleanExit: exit(withError: error)
         case let error as any CustomStringConvertible & UserFacing:
             Terminal.printError("peerbuild: \(error.description)")
-            Foundation.exit(ExitStatus.failed)
+            Foundation.exit(error.isUsage ? ExitStatus.usage : ExitStatus.failed)
         default:
             let (code, text) = (exitCode(for: error), message(for: error))
             guard !code.isSuccess, !text.isEmpty else { exit(withError: error) }
@@ -85,6 +93,8 @@ struct PeerBuildCommand: AsyncParsableCommand {
 /// What scripts see of how a command ended.
 enum ExitStatus {
     static let failed: Int32 = 1
+    /// EX_USAGE of sysexits.h: an unknown flag or a bad value.
+    static let usage: Int32 = 64
     /// EX_TEMPFAIL of sysexits.h: nobody answers now.
     static let unreachable: Int32 = 75
     /// 128 + SIGINT.
@@ -92,8 +102,17 @@ enum ExitStatus {
 }
 
 /// Errors whose description is the whole message for the user.
-protocol UserFacing: Error {}
+protocol UserFacing: Error {
+    /// Whether a value is wrong in itself, whatever files and nodes exist.
+    var isUsage: Bool { get }
+}
+
+extension UserFacing {
+    var isUsage: Bool { false }
+}
 
 extension CallFailure: UserFacing {}
-extension NodeAddressError: UserFacing {}
+extension NodeAddressError: UserFacing {
+    var isUsage: Bool { true }
+}
 extension DockerConfigError: UserFacing {}

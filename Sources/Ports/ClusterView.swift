@@ -20,6 +20,8 @@ package protocol ClusterView: Sendable {
     func drain(
         node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
     ) async throws
+    /// Has every member check its machine and its connections to other members; takes seconds if something is broken.
+    func diagnose() async -> [Finding]
     /// Tells the cluster good-bye and stops this node.
     func leave() async
     /// Asks nodes, by name or id, or all without any, and tells what each of them says as it comes, several at a time.

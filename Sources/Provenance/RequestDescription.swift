@@ -47,7 +47,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     /// Options that belong to one machine, or say only how the result is to be described.
     private static let left: Set<String> = [
         "cgroup-parent", "image-resolve-mode", "platform", "cache-imports", "peerbuild.priority",
-        "peerbuild.max-parallelism", "peerbuild.constraint", "peerbuild.timeout",
+        "peerbuild.max-parallelism", "peerbuild.constraint", "peerbuild.timeout", "peerbuild.refuse-policy",
     ]
 
     /// Whether an option is no part of a description: it belongs to one machine, or to the build and not to its result.

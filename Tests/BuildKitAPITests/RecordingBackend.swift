@@ -227,6 +227,7 @@ struct LoneNode: ClusterView {
         node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
     ) async throws {}
     func leave() async {}
+    func diagnose() async -> [Finding] { [] }
     func usage(
         _ request: UsageRequest, at nodes: [String],
         tell: @escaping @Sendable (_ node: String, UsageNews) async throws -> Void

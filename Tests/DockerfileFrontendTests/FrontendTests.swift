@@ -115,9 +115,32 @@ struct FrontendTests {
     }
 
     @Test func `a capability that is unknown is refused by name`() async {
-        await #expect(throws: DockerfileError(.unsupportedCapability("moon"), "unsupported frontend capability moon")) {
-            try await run([:], ["frontend.caps": "moby.buildkit.frontend.inputs,moon+forward"])
+        for name in ["moon", "moon+forward"] {
+            let error = await #expect(throws: DockerfileError.self) {
+                try await run(
+                    ["dockerfile/Dockerfile": "FROM a"], ["frontend.caps": "moby.buildkit.frontend.inputs," + name])
+            }
+            #expect(error?.code == .unsupportedCapability("moon"))
         }
+    }
+
+    @Test(
+        arguments: [
+            "# syntax=a.example/b\nname: app", "#!/bin/b\r\n#syntax = a.example/b\r\n", "// syntax=a.example/b\nfn()",
+            #"{"syntax": "a.example/b"}"#, "# syntax=a.example/b\n# escape=x\n",
+        ],
+        ["", "frontend.lint", "frontend.outline", "frontend.targets", "frontend.subrequests.describe", "frontend.own"])
+    func `every request goes to the frontend that the file names`(text: String, request: String) async {
+        let error = await #expect(throws: DockerfileError.self) {
+            try await run(["dockerfile/Dockerfile": text], ["requestid": request, "frontend.caps": "moon+forward"])
+        }
+        #expect(error?.code == .unsupportedFrontend("a.example/b"))
+    }
+
+    @Test func `a filter for a stage that does not exist gets a warning`() async throws {
+        let file = ["dockerfile/Dockerfile": "FROM a AS build\nFROM a AS unused\nFROM a"]
+        let output = try await run(file, ["no-cache": "Build,unused,stage-2,biuld"])
+        #expect(output.warnings.map(\.short) == ["--no-cache-filter biuld: Dockerfile has no such stage"])
     }
 
     @Test func `checks answer with warnings and a status`() async throws {
@@ -137,7 +160,7 @@ struct FrontendTests {
         let text = String(decoding: output.metadata["result.txt"] ?? [], as: UTF8.self)
         #expect(text == "TARGET    DESCRIPTION\nbuild     compiles it\n(default) \n")
         #expect(
-            try await run([:], ["requestid": "frontend.subrequests.describe"]).metadata["version"]
+            try await run(file, ["requestid": "frontend.subrequests.describe"]).metadata["version"]
                 == Array("1.0.0".utf8))
     }
 

@@ -13,7 +13,7 @@ internal import Testing
         defer { scratch.remove() }
         let world = BuildPlan.World(
             environment: environment, standardInput: { input }, temporaryDirectory: scratch.make)
-        return try BuildPlan(try BuildOptions.parse(arguments), world)
+        return try BuildPlan(try BuildOptions.parse(BuildxSyntax.normalized(arguments)), world)
     }
 
     @Test(arguments: [
@@ -30,7 +30,23 @@ internal import Testing
         (["--network", "none"], ["force-network-mode": "none"]),
         (["--network", "default"], [:]),
         (["--add-host", "h:1.2.3.4", "--add-host", "six=::1"], ["add-hosts": "h=1.2.3.4,six=::1"]),
-        (["--shm-size", "1g"], ["shm-size": "1073741824"]),
+        (["--add-host", "h:1.2.3.4,six:[::1]"], ["add-hosts": "h=1.2.3.4,six=::1"]),
+        (["--shm-size", "1GB"], ["shm-size": "1073741824"]),
+        (
+            ["--no-cache=true", "--pull", "--pull=false", "--target=", "--platform", ""],
+            ["no-cache": "", "target": ""]
+        ),
+        (["--cgroup-parent", "p", "--target", "-t"], ["cgroup-parent": "p", "target": "-t"]),
+        (
+            ["-qm1k", "--memory-swap", "-1", "-c=2", "--resource", "cpu-quota=5", "--resource", "cpuset-cpus=0"],
+            ["memory": "1024", "memswap": "-1", "cpushares": "2", "cpuquota": "5", "cpusetcpus": "0"]
+        ),
+        (["--build-context", "context=/tmp"], ["context:context": "local:_context"]),
+        (
+            ["--call", "outline,format=json"],
+            ["requestid": "frontend.outline", "frontend.caps": "moby.buildkit.frontend.subrequests+forward"]
+        ),
+        (["--call", "build", "--check=false", "--policy", "disabled=true"], [:]),
         (["--build-context", "b=docker-image://alpine"], ["context:b": "docker-image://alpine"]),
         (["--build-context", "d=/tmp"], ["context:d": "local:d"]),
         (["--provenance", "mode=max", "--sbom", "true"], ["attest:provenance": "mode=max", "attest:sbom": ""]),
@@ -57,7 +73,8 @@ internal import Testing
             (["--load"], "docker", [:], .dockerEngine),
             (["-o", "type=registry", "-t", "r/a", "-t", "r/b"], "image", ["push": "true", "name": "r/a,r/b"], .none),
             (["--push", "-t", "r/a"], "image", ["push": "true", "name": "r/a"], .none),
-            (["-o", "type=image,name=r/x", "--push", "-t", "r/a"], "image", ["push": "true", "name": "r/x"], .none),
+            (["-o", "type=image,name=r/x", "--push", "-t", "r/a"], "image", ["push": "true", "name": "r/a"], .none),
+            (["-o", "type=oci,dest=x,tar=false", "--push=false", "-o", ""], "oci", ["tar": "false"], .layout("x")),
             (
                 ["-o", "type=oci,dest=-", "--annotation", "index,manifest:k=v"], "oci",
                 ["annotation-index.k": "v", "annotation-manifest.k": "v"], .standardOutput
@@ -74,12 +91,57 @@ internal import Testing
         ["--push", "/tmp"], ["-o", "type=cake,dest=x", "/tmp"], ["-o", "dest=x", "/tmp"], ["-o", "type=local", "/tmp"],
         ["-o", "type=tar,\"dest=x", "/tmp"], ["--network", "bridge", "/tmp"], ["--secret", "src=x", "/tmp"],
         ["--secret", "id=a,src=/no/such/file", "/tmp"], ["--add-host", "h", "/tmp"], ["/no/such/directory"],
-        ["-f", "/no/such/file", "/tmp"], ["-f", "-", "-"], ["--ssh", "default=/tmp", "/tmp"],
+        ["-f", "/no/such/file", "/tmp"], ["-f", "-", "-"], ["--ssh", "default=/etc/hostname", "/tmp"],
         ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=/dev/null", "/tmp"],
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
     ])
     func `flags that make no sense are refused by name`(arguments: [String]) {
         #expect(throws: BuildPlanError.self) { try Self.plan(arguments) }
+    }
+
+    @Test(arguments: [
+        "--priority soon", "--max-parallelism 0", "--timeout never", "--constraint disk", "--platform a/b/c/d",
+        "--ulimit nofile", "--allow all", "-t UPPER", "--network bridge", "--add-host h:nowhere", "--resource disk=1",
+        "--memory much", "--cpuset-cpus 3-1", "--call a,b", "--policy filename=p.rego", "-o type=oci,tar=false",
+        "-o type=registry", "--no-cache --no-cache-filter a", "--attest type=x", "--secret src=x",
+        "--cache-to mode=max",
+    ])
+    func `a bad value is wrong use`(line: String) {
+        let error = #expect(throws: BuildPlanError.self) {
+            try Self.plan(line.split(separator: " ").map(String.init) + ["/tmp"])
+        }
+        #expect(error?.isUsage == true)
+    }
+
+    @Test(arguments: ["--builder=b", "--debug", "--squash", "--rm", "--isolation=x", "--security-opt=x"])
+    func `a flag without meaning says so`(flag: String) throws {
+        let remarks = try Self.plan([flag, "-o", "type=cacheonly", "/tmp"]).remarks
+        #expect(remarks.count == 1 && remarks[0].hasPrefix(flag.prefix { $0 != "=" } + " has no effect"))
+    }
+
+    @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
+    func `every flag in the help of the real buildx is accepted, in all its forms`() throws {
+        let (process, pipe) = (Process(), Pipe())
+        process.executableURL = URL(fileURLWithPath: try #require(buildx))
+        (process.arguments, process.environment) = (["build", "--help"], ["BUILDX_EXPERIMENTAL": "1"])
+        process.standardOutput = pipe
+        try process.run()
+        let help = String(decoding: try pipe.fileHandleForReading.readToEnd() ?? Data(), as: UTF8.self)
+        // `  -f, --file string   Name of…`; a switch has no type.
+        let flags = help.matches(of: #/\n +(?:(-\w), )?(--[a-z-]+)( \w+)?  /#).filter { $0.2 != "--help" }
+        #expect(flags.count > 30)
+        for flag in flags {
+            let (long, value) = (String(flag.2), flag.2 == "--progress" ? "none" : "1")
+            var forms =
+                flag.3 == nil ? [[long], [long + "=true"], [long + "=false"]] : [[long, value], ["\(long)=\(value)"]]
+            if let short = flag.1.map(String.init) {
+                forms += flag.3 == nil ? [[short]] : [[short, value], [short + value]]
+            }
+            for form in forms {
+                let command = try? BuildCommand.parse(BuildxSyntax.normalized(form + ["context"]))
+                #expect(command?.options.context == "context", "\(form)")
+            }
+        }
     }
 
     @Test func `a local cache that does not exist yet is skipped with a warning`() throws {
@@ -109,7 +171,7 @@ internal import Testing
     @Test(
         arguments: [
             ["--iidfile", "/no/such/id"], ["--metadata-file", "/tmp"], ["-o", "/dev/null"], ["-o", "/dev/null/x/y"],
-            ["-o", "type=oci,dest=/no/such/image.tar"], ["-o", "type=tar,dest=/dev/null/files.tar"],
+            ["-o", "type=tar,dest=/dev/null/files.tar"],
         ])
     func `outputs that cannot be written are refused before the build, with path and reason`(flags: [String]) throws {
         let error = #expect(throws: BuildPlanError.self) { try Self.plan(flags + ["/tmp"]) }
@@ -186,3 +248,5 @@ internal import Testing
         #expect(choice.isExplicit == isExplicit)
     }
 }
+
+private let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]

@@ -8,12 +8,8 @@ internal import Testing
 @Suite struct BuildkitdArgumentsTests {
     private static func configuration(_ line: String, inherited: [String] = []) throws -> NodeConfiguration {
         let flags = try BuildkitdArguments(line.split(separator: " ").map(String.init))
-        // In place of a file that this machine's buildkitd may have.
-        let empty = FileManager.default.temporaryDirectory.appendingPathComponent("peerbuild-\(UUID()).toml")
-        try Data().write(to: empty)
-        defer { try? FileManager.default.removeItem(at: empty) }
         return try NodeCommand.parse(flags.passed)
-            .resolved(environment: ["PEERBUILD_CONFIG": empty.path], inherited: inherited, as: flags)
+            .resolved(environment: [:], inherited: inherited, as: flags)
     }
 
     @Test func `the flags of buildkitd become settings, and those without effect get a remark`() throws {

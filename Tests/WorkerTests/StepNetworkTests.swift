@@ -6,6 +6,11 @@ internal import Worker
 
 /// Values of the steps' network; what packets do is in EndToEndTests.
 @Suite struct StepNetworkValueTests {
+    @Test func `name servers are found in a file with CR LF line ends`() {
+        let file = ResolverFile("search example\r\nnameserver 127.0.0.53\r\n")
+        #expect(file.replacingLocalServers { _ in "10.0.0.1" } == "search example\nnameserver 10.0.0.1\n")
+    }
+
     @Test(arguments: [
         ("10.112.0.0/20", 4_096), ("10.0.0.0/8", 1 << 24), ("192.0.2.7/32", 1), ("0.0.0.0/0", 1 << 32),
         ("10.112.1.0/20", nil), ("10.112.0.0", nil), ("10.112.0.0/33", nil), ("fd00::/64", nil), ("10.1/16", nil),

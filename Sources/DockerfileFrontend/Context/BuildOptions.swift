@@ -35,7 +35,7 @@ struct BuildOptions: Sendable {
 
     init(_ attributes: [String: String]) throws(DockerfileError) {
         self.attributes = attributes
-        try Self.checkCapabilities(attributes["frontend.caps"] ?? "")
+        try Self.checkCapabilities(attributes, includingForwarded: false)
         filename = attributes["filename"].flatMap { $0.isEmpty ? nil : $0 } ?? "Dockerfile"
         target = attributes["target"] ?? ""
         buildArguments = Self.entries(attributes, prefix: "build-arg:")
@@ -112,8 +112,10 @@ struct BuildOptions: Sendable {
         return proxy == Pb_ProxyEnv() ? nil : proxy
     }
 
-    private static func checkCapabilities(_ text: String) throws(DockerfileError) {
-        for var name in list(text) {
+    /// Refuses capabilities that this frontend lacks; those with `+forward` may be left to the one that `# syntax=` names.
+    static func checkCapabilities(_ attributes: [String: String], includingForwarded: Bool) throws(DockerfileError) {
+        for var name in list(attributes["frontend.caps"] ?? "") where includingForwarded || !name.hasSuffix("+forward")
+        {
             if name.hasSuffix("+forward") { name.removeLast("+forward".count) }
             guard knownCapabilities.contains(name) else {
                 throw DockerfileError(.unsupportedCapability(name), "unsupported frontend capability \(name)")

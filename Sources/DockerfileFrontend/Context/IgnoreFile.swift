@@ -1,3 +1,5 @@
+internal import OCI
+
 /// Reads `.dockerignore` into exclude patterns.
 enum IgnoreFile {
     /// One pattern a line; `#` in the first column starts a comment; `!` takes back.
@@ -12,7 +14,7 @@ enum IgnoreFile {
         let hasMark = bytes.starts(with: [0xEF, 0xBB, 0xBF])
         let text = String(decoding: hasMark ? bytes[3...] : bytes[...], as: UTF8.self)
         var result: [String] = []
-        for line in text.split(whereSeparator: \.isNewline) where !line.hasPrefix("#") {
+        for line in text.lines where !line.hasPrefix("#") {
             var pattern = line.trimmed
             guard !pattern.isEmpty else { continue }
             let isNegated = pattern.hasPrefix("!")

@@ -2,8 +2,6 @@
 struct ParserDirectives: Hashable, Sendable {
     /// The character that continues lines and escapes characters: `\` or `` ` ``.
     var escape: Unicode.Scalar = "\\"
-    /// The `syntax` image, if one is named.
-    var syntax: String?
     /// What `check` says, to be read by the linter.
     var check: String?
     private(set) var lines: [String: Int] = [:]
@@ -23,7 +21,7 @@ struct ParserDirectives: Hashable, Sendable {
             }
             lines[name] = index + 1
             switch name {
-            case "syntax": syntax = value
+            case "syntax": break  // `SyntaxDirective` has read it.
             case "check": check = value
             default:
                 guard value == "\\" || value == "`", let scalar = value.unicodeScalars.first else {
@@ -35,9 +33,10 @@ struct ParserDirectives: Hashable, Sendable {
         }
     }
 
-    private static func directive(_ line: Substring) -> (String, String)? {
-        guard line.hasPrefix("#"), let equals = line.firstIndex(of: "=") else { return nil }
-        let name = line[line.index(after: line.startIndex)..<equals].trimmed
+    /// The name in lower case and the value of a line `# name=value`.
+    static func directive(_ line: Substring, comment: String = "#") -> (String, String)? {
+        guard line.hasPrefix(comment), let equals = line.firstIndex(of: "=") else { return nil }
+        let name = line[..<equals].dropFirst(comment.count).trimmed
         let isName = name.first.map { $0.isASCII && $0.isLetter } ?? false
         guard isName, name.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber) }) else { return nil }
         let value = line[line.index(after: equals)...].trimmed

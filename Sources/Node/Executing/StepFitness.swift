@@ -25,7 +25,7 @@ package actor StepFitness {
     package nonisolated var lack: NodeLack? { known.withLock { $0 } }
 
     /// Tries it, or waits for the trial that is under way; gives what is missing.
-    func check() async -> NodeLack? {
+    package func check() async -> NodeLack? {
         if isTrying {
             await withCheckedContinuation { waiting.append($0) }
             return lack

@@ -21,6 +21,10 @@ struct FrontendRun: Sendable {
         await build.progress.showLink()
         let image = attributes["source"] ?? ""
         let isBuiltIn = name == Self.builtIn || (name == "gateway.v0" && Self.isDockerfile(image))
+        if name == "gateway.v0", !image.isEmpty { try checkAllowed(image) }
+        guard name != Self.builtIn || node.frontends.allowsDockerfile else {
+            throw BuildError("the frontend \(name) is disabled on this node; see frontend.\"\(name)\" in its settings")
+        }
         guard isBuiltIn else {
             var error = BuildError(
                 "frontend \"\(name)\"\(image.isEmpty ? "" : " with source \(image)") is not supported; use \(Self.builtIn)"
@@ -35,6 +39,7 @@ struct FrontendRun: Sendable {
         } catch let error as DockerfileError {
             for warning in error.warnings { await build.warn(Self.warning(warning)) }
             var failure = Self.buildError(error)
+            if case .frontendImage(let image, _)? = failure.missing { try checkAllowed(image, at: failure.sources) }
             failure.denyMessages = environment.denyMessages
             throw failure
         }
@@ -54,6 +59,13 @@ struct FrontendRun: Sendable {
         return try await SBOMScan(build: build, node: node).added(
             to: BuildResult(references: form, metadata: output.metadata), attributes: attributes,
             targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
+    }
+
+    private func checkAllowed(_ image: String, at sources: [BuildError.SourceLocation] = []) throws {
+        guard let refusal = node.frontends.refusal(ofImage: image) else { return }
+        var error = BuildError(refusal)
+        error.sources = sources
+        throw error
     }
 
     private static func isDockerfile(_ image: String) -> Bool {

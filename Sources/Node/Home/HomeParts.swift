@@ -5,6 +5,7 @@ package import Images
 package import Logging
 package import OCI
 package import Peers
+package import Ports
 package import Provenance
 internal import Snapshots
 internal import Worker
@@ -47,6 +48,7 @@ package struct HomeParts: Sendable {
 
     /// What the node's operator adds to the provenance of builds.
     let provenanceFields: OperatorFields
+    let frontends: FrontendRestrictions
 
     /// Makes the directories of downloads and contexts below the root, if they are not there.
     ///
@@ -54,7 +56,8 @@ package struct HomeParts: Sendable {
     /// client's directory or of a running build's results, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: Jobs, platforms: [Platform],
-        givesSecrets: Bool, copiesContexts: Bool, provenanceFields: OperatorFields, logger: Logger
+        givesSecrets: Bool, copiesContexts: Bool, provenanceFields: OperatorFields, frontends: FrontendRestrictions,
+        logger: Logger
     ) throws {
         dialer = cluster
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
@@ -64,6 +67,7 @@ package struct HomeParts: Sendable {
         self.platforms = platforms
         self.givesSecrets = givesSecrets
         self.provenanceFields = provenanceFields
+        self.frontends = frontends
         self.logger = logger
         self.jobs = jobs
         (steps, disk) = (executing.executor.steps, executing.disk)

@@ -72,7 +72,8 @@ package final class Node: Sendable {
         home = try HomeParts(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
-            provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), logger: logger)
+            provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
+            logger: logger)
         builds = OwnBuilds(
             home: home, name: settings.name, worker: Self.worker(settings, id: root.selfID)
         ) { [listing = DeviceListing(settings.devices)] in
@@ -87,6 +88,7 @@ package final class Node: Sendable {
             stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
             live: Self.live(root.stores, peers, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
+            doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.spans, logger: logger)
         machine = MachineSampler(root: root.path)
         addressNews = Mutex(AddressNews(peers.toldAddresses))
@@ -230,7 +232,9 @@ package final class Node: Sendable {
         return ClusterShell.Listener(
             changed: { [weak self] in await self?.memberChanged($0) },
             delivered: { await digests.received($0, from: $1) },
-            deliveredDirect: { await digests.receivedDirect($0, from: $1) },
+            deliveredDirect: { [doctor = server.doctor] in
+                if !doctor.receiveProbe($0, from: $1) { await digests.receivedDirect($0, from: $1) }
+            },
             mapRootDiffers: { await digests.rootDiffers($0) },
             persist: { snapshotFile.save($0) })
     }

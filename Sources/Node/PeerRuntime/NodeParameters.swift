@@ -70,6 +70,10 @@ package struct NodeParameters: Sendable {
     package var runtimePath: String?
     /// A directory with JSON files whose fields the provenance of every build gets.
     package var provenanceDirectory: String?
+    /// The frontends that this node's clients may use.
+    package var frontends = FrontendRestrictions()
+    /// Checks the certificates of the client API, for `peerbuild doctor`.
+    package var checkCertificates: @Sendable () -> [Finding] = { [] }
     /// Sends trees to clients of other home nodes; nil where there is no client API.
     package var treeSender: (any TreeSender)?
     /// Whether steps may not gain privileges by set-uid programs such as `sudo`.

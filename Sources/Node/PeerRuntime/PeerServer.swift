@@ -41,6 +41,7 @@ struct PeerServer: Sendable {
     let times: StepTimes
     let history: HistoryServer
     let live: LiveNode
+    let doctor: Doctor
     let logger: Logger
     /// A call that is for a build names it, and finds the queue of spans here.
     private let scope: BuildScope
@@ -48,7 +49,7 @@ struct PeerServer: Sendable {
 
     init(
         stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: HomeParts, history: HistoryServer,
-        live: LiveNode, drain: NodeDrain, spans: SpanQueue?, logger: Logger
+        live: LiveNode, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         stalls = peers.stalls
@@ -64,6 +65,7 @@ struct PeerServer: Sendable {
         self.history = history
         scope = BuildScope(build: "", spans: spans)
         self.live = live
+        self.doctor = doctor
         self.logger = logger
     }
 
@@ -113,6 +115,7 @@ struct PeerServer: Sendable {
         case .digests: try await digests.serve(stream)
         case .gossip: try await cluster.serveExchange(stream)
         case .echo: await stalls.serve(stream, from: peer)
+        case .doctor: try await doctor.serve(stream, from: peer)
         case .keys: try await keys.serve(stream)
         case .mounts: try await executing.mounts.serve(stream, from: peer) { cluster.isDraining }
         case .history: try await history.serve(stream)

@@ -44,6 +44,8 @@ package enum PeerService: String, Sendable, CaseIterable {
     case usage
     /// Exchanges full-size packets, to find out whether transfers work.
     case echo
+    /// The checks of `peerbuild doctor`.
+    case doctor
 
     /// Whose turn it is when streams share a link.
     var priority: StreamPriority {
@@ -52,7 +54,7 @@ package enum PeerService: String, Sendable, CaseIterable {
         case .invalidations, .corruption: .control
         case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
             .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts, .times,
-            .live, .echo:
+            .live, .echo, .doctor:
             .control
         }
     }

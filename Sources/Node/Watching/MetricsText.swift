@@ -14,6 +14,7 @@ struct MetricsText {
     mutating func sample(_ name: String, _ labels: [String: String] = [:], _ value: String) {
         let pairs = labels.sorted { $0.key < $1.key }.map { name, value in
             let escaped = value.replacing("\\", with: "\\\\").replacing("\"", with: "\\\"").replacing("\n", with: "\\n")
+                .replacing("\r\n", with: "\r\\n")
             return "\(name)=\"\(escaped)\""
         }
         text += name + (pairs.isEmpty ? "" : "{\(pairs.joined(separator: ","))}") + " \(value)\n"

@@ -20,7 +20,7 @@ enum BackgroundClient {
     /// Refuses what only a command that waits for the build can give.
     static func check(_ options: BuildOptions) throws {
         let late = [
-            ("--check", options.check), ("--iidfile", options.imageIDFile != nil),
+            ("--check or --call", try options.frontendCall != nil), ("--iidfile", options.imageIDFile != nil),
             ("--metadata-file", options.metadataFile != nil),
         ]
         if let (flag, _) = late.first(where: \.1) {

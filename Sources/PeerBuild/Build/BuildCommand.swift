@@ -24,12 +24,16 @@ struct BuildCommand: AsyncParsableCommand {
             environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make)
         let plan = try BuildPlan(options, world)
         if let missing = MissingDockerfile(plan.request) { throw missing }
+        if isatty(STDOUT_FILENO) == 1, plan.request.exporters.contains(where: { $0.target == .standardOutput }) {
+            throw BuildPlanError(
+                usage: "--output would write an archive to the terminal; add dest=FILE, or redirect it")
+        }
         var request = plan.request
         request.credentials = try ShownBuild.credentials(environment)
         for remark in plan.remarks where !options.quiet { Terminal.printError("peerbuild: \(remark)") }
         let shown = ShownBuild(
             node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
-            summarises: !detach && !options.check)
+            summarises: try !detach && options.frontendCall == nil)
         try report(try await shown.run(request))
     }
 
@@ -45,7 +49,7 @@ struct BuildCommand: AsyncParsableCommand {
     }
 
     private func report(_ outcome: BuildRun.Outcome) throws {
-        if options.check { return try reportCheck(outcome) }
+        if let call = try options.frontendCall { return try report(outcome, of: call) }
         let response = outcome.exporterResponse
         let imageID = response["containerimage.config.digest"] ?? response["containerimage.digest"]
         if let file = options.imageIDFile {
@@ -57,10 +61,14 @@ struct BuildCommand: AsyncParsableCommand {
         if options.quiet, let imageID { Terminal.printResult(imageID) }
     }
 
-    private func reportCheck(_ outcome: BuildRun.Outcome) throws {
-        let text = String(decoding: outcome.metadata["result.txt"] ?? [], as: UTF8.self)
-        Terminal.printResult(text.isEmpty ? "Check complete, no warnings found." : text)
-        let status = Int32(String(decoding: outcome.metadata["result.statuscode"] ?? [], as: UTF8.self)) ?? 0
+    private func report(_ outcome: BuildRun.Outcome, of call: FrontendCall) throws {
+        let (text, status) = call.answer(in: outcome.metadata)
+        if let file = options.metadataFile {
+            var values = outcome.metadata.mapValues { String(decoding: $0, as: UTF8.self) }
+            values["result.json"] = outcome.metadata["result.json"].map { Data($0).base64EncodedString() }
+            try OutputPath.write(try BuildMetadata.json(of: values), to: file, flag: "--metadata-file")
+        }
+        Terminal.printResult(text)
         guard status == 0 else { throw ExitCode(status) }
     }
 

@@ -3,6 +3,16 @@ internal import BuildClient
 
 extension ProgressMode: ExpressibleByArgument {}
 
+extension ProgressMode {
+    /// Reads a mode as buildx does, where `none` is another name for `quiet`.
+    static func parse(_ text: String) throws -> ProgressMode {
+        guard let mode = ProgressMode(rawValue: text == "none" ? "quiet" : text) else {
+            throw ValidationError("must be auto, tty, plain, quiet, none or rawjson")
+        }
+        return mode
+    }
+}
+
 /// Flags of `docker buildx build`.
 struct BuildOptions: ParsableArguments {
     @Argument(help: "Directory, URL of a repository or archive, or - for standard input.") var context: String
@@ -27,12 +37,13 @@ struct BuildOptions: ParsableArguments {
     @Option(name: .customLong("no-cache-filter"), help: "Stages to run uncached.") var noCacheFilter: [String] = []
     @Flag(help: "Looks for newer base images.") var pull = false
     @Option(name: .customLong("secret"), help: "id=ID[,src=FILE|,env=NAME].") var secrets: [String] = []
-    @Option(name: .customLong("ssh"), help: "default or ID[=SOCKET].") var ssh: [String] = []
+    @Option(name: .customLong("ssh"), help: "default or ID[=SOCKET|=KEY[,KEY]].") var ssh: [String] = []
     @Option(help: "Network of RUN steps: default, none or host.") var network: String?
     @Option(name: .customLong("add-host"), help: "HOST:IP in /etc/hosts of RUN steps.") var addedHosts: [String] = []
-    @Option(name: .customLong("shm-size"), help: "Size of /dev/shm.") var sharedMemory: SizeArgument?
+    @Option(name: .customLong("shm-size"), help: "Size of /dev/shm.") var sharedMemory: DockerSize?
     @Option(name: .customLong("ulimit"), help: "NAME=SOFT[:HARD] of RUN steps.") var limits: [String] = []
-    @Option(help: "Memory that each RUN step may have, such as 2g.") var memory: SizeArgument?
+    @OptionGroup var resources: ResourceFlags
+    @Option(help: "Parent cgroup of RUN steps.") var cgroupParent: String?
     @Option(help: "low, normal or high: steps of more urgent builds start first.") var priority: String?
     @Option(help: "RUN steps of this build at once in the whole cluster.") var maxParallelism: String?
     @Option(name: .customLong("constraint"), help: "Run steps only on nodes with this label: KEY=VALUE or KEY!=VALUE.")
@@ -50,7 +61,8 @@ struct BuildOptions: ParsableArguments {
     @Option(name: .customLong("iidfile"), help: "File for the image's id.") var imageIDFile: String?
     @Option(name: .customLong("metadata-file"), help: "File for the result's metadata in JSON.")
     var metadataFile: String?
-    @Option(help: "auto, tty, plain, quiet or rawjson.") var progress: ProgressMode?
+    @Option(help: "auto, tty, plain, quiet, none or rawjson.", transform: { try ProgressMode.parse($0) })
+    var progress: ProgressMode?
     @Option(
         name: .customLong("cache-from"), help: "Import a remote cache: an image, or type=registry, local, gha or s3.")
     var cacheFrom: [String] = []
@@ -58,26 +70,37 @@ struct BuildOptions: ParsableArguments {
     var cacheTo: [String] = []
     @Option(name: .customLong("allow"), help: "network.host, security.insecure or device.") var allowed: [String] = []
     @Flag(name: [.customShort("q"), .customLong("quiet")], help: "Prints the image's id only.") var quiet = false
-    @Flag(help: "Checks the Dockerfile without building.") var check = false
+    @Flag(help: "Short for --call check.") var check = false
+    @Option(
+        name: [.long, .customLong("print")],
+        help: "check, outline or targets in place of a build; add ,format=json or ,ignorestatus=true.")
+    var call: String?
+    @Option(name: .customLong("policy"), help: "Only disabled=true, which skips Dockerfile.rego; policies need buildx.")
+    var policies: [String] = []
+    @OptionGroup var ignored: IgnoredFlags
+
+    /// The request to the frontend that replaces the build; nil for a build.
+    var frontendCall: FrontendCall? {
+        get throws(BuildPlanError) { try FrontendCall(call ?? (check ? "check" : "build")) }
+    }
 
     /// The attestations that are wanted, by type, with their options.
     var attestations: [String: String] {
         get throws {
             var wanted: [String: String] = [:]
-            for text in attests {
+            for text in attests where !text.isEmpty {
                 let fields = try CSVFields(text, flag: "--attest", keepsCase: true)
                 guard let type = fields["type"], ["sbom", "provenance"].contains(type) else {
-                    throw BuildPlanError("--attest \(text): type must be sbom or provenance")
+                    throw BuildPlanError(usage: "--attest \(text): type must be sbom or provenance")
                 }
-                let isOff = ["true", "1"].contains(fields["disabled"] ?? "")
+                let isOff = BuildxSyntax.boolean(fields["disabled"] ?? "") == true
                 wanted[type] = isOff ? nil : CSVFields.text(fields.attributes(without: ["type", "disabled"]))
             }
             for (type, value) in [("provenance", provenance), ("sbom", sbom)] {
                 switch value {
-                case nil: continue
-                case "false"?, "0"?: wanted[type] = nil
-                case "true"?, "1"?, ""?: wanted[type] = ""
-                case let options?: wanted[type] = options
+                case nil, ""?: continue
+                case let text? where BuildxSyntax.boolean(text) == false: wanted[type] = nil
+                case let text?: wanted[type] = BuildxSyntax.boolean(text) == true ? "" : text
                 }
             }
             return wanted

@@ -25,26 +25,30 @@ struct BuildPlan {
         request.attributes["filename"] = Self.defaultDockerfile
         try addContext(options, world)
         addDockerfileOptions(options, world)
+        request.attributes.merge(try options.resources.attributes()) { $1 }
+        remarks += options.ignored.warnings
         try addArguments(options, world)
         try addNetwork(options)
-        for text in options.buildContexts { try addNamedContext(text) }
-        for text in options.secrets { try addSecret(text, world) }
-        for text in options.ssh { try addAgent(text, world) }
+        for text in options.buildContexts where !text.isEmpty { try addNamedContext(text) }
+        for text in options.secrets where !text.isEmpty { try addSecret(text, world) }
         try addCache(options, world)
         if let file = options.imageIDFile { try OutputPath.checkFile(file, flag: "--iidfile") }
         if let file = options.metadataFile { try OutputPath.checkFile(file, flag: "--metadata-file") }
         for (type, value) in try options.attestations { request.attributes["attest:" + type] = value }
-        request.entitlements += options.allowed
-        if options.check {
-            request.attributes["requestid"] = "frontend.lint"
-            request.attributes["frontend.caps"] = "moby.buildkit.frontend.subrequests"
+        // buildx checks the last one itself; `mode=delete` needs no permission here.
+        request.entitlements += options.allowed.filter { !$0.isEmpty && $0 != "buildx.local.delete" }
+        try checkValues(options)
+        try addPolicy(options, world)
+        try addAgents(options, world)
+        if let call = try options.frontendCall {
+            request.attributes.merge(call.attributes) { $1 }
             request.isInternal = true
         } else {
             request.exporters = try OutputFlags(options).exporters
             for exporter in request.exporters {
                 switch exporter.target {
-                case .file(let path): try OutputPath.checkFile(path, flag: "--output")
-                case .directory(let path): try OutputPath.checkDirectory(path, flag: "--output")
+                case .file(let path): try OutputPath.checkFile(path, flag: "--output", createsParents: true)
+                case .directory(let path), .layout(let path): try OutputPath.checkDirectory(path, flag: "--output")
                 case .none, .standardOutput, .dockerEngine: continue
                 }
             }
@@ -55,12 +59,22 @@ struct BuildPlan {
         }
     }
 
+    private mutating func addPolicy(_ options: BuildOptions, _ world: World) throws {
+        guard try Self.usesDefaultPolicy(options) else { return }
+        try refuseLocalPolicy()
+        // Only the node sees the files of a repository or archive.
+        if request.directories["dockerfile"] == nil { request.attributes["peerbuild.refuse-policy"] = "true" }
+        if BuildxSyntax.boolean(world.environment["BUILDX_DEFAULT_POLICY"] ?? "") == true {
+            remarks.append("BUILDX_DEFAULT_POLICY has no effect; policies need `docker buildx build`")
+        }
+    }
+
     // MARK: Contexts
 
     private mutating func addContext(_ options: BuildOptions, _ world: World) throws {
         let isRemote = Self.isURL(options.context)
         if options.context == "-" {
-            guard options.file != "-" else { throw BuildPlanError("context and Dockerfile can't both be -") }
+            guard options.file != "-" else { throw BuildPlanError(usage: "context and Dockerfile can't both be -") }
             try addStandardInput(try world.standardInput(), options, world)
             return
         }
@@ -71,9 +85,14 @@ struct BuildPlan {
             request.directories["context"] = options.context
             request.sharedKey = Self.sharedKey(options.context)
         }
-        switch options.file {
+        defer {
+            if isRemote, request.directories["dockerfile"] != nil { request.attributes["dockerfilekey"] = "dockerfile" }
+        }
+        switch options.file.flatMap({ $0.isEmpty ? nil : $0 }) {
         case "-"?: try addDockerfile(try world.standardInput(), world)
-        case let file? where isRemote: request.attributes["filename"] = file
+        case let file? where Self.isURL(file):
+            throw BuildPlanError(usage: "-f \(file): URLs are not supported; pipe the file into `peerbuild build -f -`")
+        case let file? where isRemote && !file.hasPrefix("/"): request.attributes["filename"] = file
         case let file?: try addDockerfile(at: file)
         case nil where !isRemote: request.directories["dockerfile"] = options.context
         case nil: break
@@ -119,8 +138,9 @@ struct BuildPlan {
             request.attributes["context:" + name] = "oci-layout://\(store):\(layout.tag)@\(layout.digest)"
         } else {
             try Self.checkDirectory(value, "--build-context \(name)")
-            request.attributes["context:" + name] = "local:" + name
-            request.directories[name] = value
+            let local = ["context", "dockerfile"].contains(name) ? "_" + name : name
+            request.attributes["context:" + name] = "local:" + local
+            request.directories[local] = value
         }
     }
 
@@ -128,7 +148,9 @@ struct BuildPlan {
 
     private mutating func addDockerfileOptions(_ options: BuildOptions, _ world: World) {
         request.attributes["target"] = options.target
-        var platforms = options.platforms
+        request.attributes["cgroup-parent"] = options.cgroupParent
+        var platforms = options.platforms.flatMap { $0.split(separator: ",") }
+            .map { $0.lowercased() == "local" ? Platform.host.description : String($0) }
         if platforms.isEmpty, let standard = world.environment["DOCKER_DEFAULT_PLATFORM"], !standard.isEmpty {
             platforms = [standard]
         }
@@ -140,7 +162,6 @@ struct BuildPlan {
         if options.pull { request.attributes["image-resolve-mode"] = "pull" }
         if let size = options.sharedMemory { request.attributes["shm-size"] = String(size.bytes) }
         if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
-        if let size = options.memory { request.attributes["memory"] = String(size.bytes) }
         request.attributes["peerbuild.priority"] = options.priority
         request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
         if !options.constraints.isEmpty {
@@ -176,13 +197,15 @@ struct BuildPlan {
         case "host"?:
             request.attributes["force-network-mode"] = "host"
             request.entitlements.append("network.host")
-        case let other?: throw BuildPlanError("--network \(other): must be default, none or host")
+        case let other?: throw BuildPlanError(usage: "--network \(other): must be default, none or host")
         }
-        let hosts = try options.addedHosts.map { text throws(BuildPlanError) -> String in
-            guard let split = text.firstIndex(where: { $0 == ":" || $0 == "=" }) else {
-                throw BuildPlanError("--add-host \(text): must be HOST:IP")
+        var hosts: [String] = []
+        for text in options.addedHosts.flatMap({ $0.split(separator: ",") }) {
+            guard let split = text.firstIndex(of: "=") ?? text.firstIndex(of: ":") else {
+                throw BuildPlanError(usage: "--add-host \(text): must be HOST:IP")
             }
-            return text[..<split] + "=" + text[text.index(after: split)...]
+            let address = String(text[text.index(after: split)...]).filter { $0 != "[" && $0 != "]" }
+            hosts.append("\(text[..<split])=\(address)")
         }
         if !hosts.isEmpty { request.attributes["add-hosts"] = hosts.joined(separator: ",") }
     }
@@ -191,9 +214,9 @@ struct BuildPlan {
 
     private mutating func addSecret(_ text: String, _ world: World) throws {
         let fields = try CSVFields(text, flag: "--secret")
-        guard let id = fields["id"], !id.isEmpty else { throw BuildPlanError("--secret \(text): id is missing") }
+        guard let id = fields["id"], !id.isEmpty else { throw BuildPlanError(usage: "--secret \(text): id is missing") }
         for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
-            throw BuildPlanError("--secret \(text): \(field.key) is not a field of a secret")
+            throw BuildPlanError(usage: "--secret \(text): \(field.key) is not a field of a secret")
         }
         let file = fields["src"] ?? fields["source"]
         if let name = fields["env"] ?? (fields["type"] == "env" ? file ?? id : nil) {
@@ -217,26 +240,37 @@ struct BuildPlan {
         return .content([UInt8](try file.read(upToCount: BuildRequest.SecretSource.bytesMax + 1) ?? Data()))
     }
 
+    private mutating func addAgents(_ options: BuildOptions, _ world: World) throws {
+        var agents = options.ssh.filter { !$0.isEmpty }
+        let isCloneBySSH = options.context.hasPrefix("git@") || options.context.hasPrefix("ssh://")
+        if agents.isEmpty, isCloneBySSH, world.environment["SSH_AUTH_SOCK"] != nil { agents = ["default"] }
+        for text in agents { try addAgent(text, world) }
+    }
+
     private mutating func addAgent(_ text: String, _ world: World) throws {
         let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
         guard let socket = pair.count == 2 ? pair[1] : world.environment["SSH_AUTH_SOCK"], let id = pair.first else {
             throw BuildPlanError("--ssh \(text): no SSH agent; start one with ssh-agent or give ID=SOCKET")
         }
-        let type = try? FileManager.default.attributesOfItem(atPath: socket)[.type] as? FileAttributeType
-        guard type == .typeSocket else {
-            throw BuildPlanError("--ssh \(text): \(socket) is not a socket; add key files to an agent with ssh-add")
+        var status = stat()
+        let isSocket = stat(socket, &status) == 0 && status.st_mode & S_IFMT == S_IFSOCK
+        guard isSocket || pair.count == 2 else {
+            throw BuildPlanError("--ssh \(text): SSH_AUTH_SOCK=\(socket) is not a socket; start ssh-agent")
         }
-        request.sshAgents[id] = socket
+        let keys = socket.split(separator: ",").map(String.init)
+        request.sshAgents[id] =
+            isSocket ? socket : try SSHKeyAgent.start(keys: keys, in: try world.temporaryDirectory())
     }
 
     // MARK: Cache
 
     private mutating func addCache(_ options: BuildOptions, _ world: World) throws {
-        for text in options.cacheFrom {
+        // Several images may share one flag.
+        for text in options.cacheFrom.flatMap({ $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }) {
             var option = try Self.cacheOption(text, flag: "--cache-from", world)
             if option.type == "local", option.attributes["digest"] == nil {
                 guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
-                    throw BuildPlanError("--cache-from \(text): src is missing; add src=DIRECTORY")
+                    throw BuildPlanError(usage: "--cache-from \(text): src is missing; add src=DIRECTORY")
                 }
                 // The first run of a CI job has no cache yet.
                 do { option.attributes["digest"] = try cache.manifestDigest() } catch {
@@ -246,7 +280,13 @@ struct BuildPlan {
             }
             request.cacheImports.append(option)
         }
-        request.cacheExports = try options.cacheTo.map { try Self.cacheOption($0, flag: "--cache-to", world) }
+        request.cacheExports = try options.cacheTo.filter { !$0.isEmpty }
+            .map { try Self.cacheOption($0, flag: "--cache-to", world) }
+        if BuildxSyntax.boolean(request.attributes["build-arg:BUILDKIT_INLINE_CACHE"] ?? "") == true,
+            !request.cacheExports.contains(where: { $0.type == "inline" })
+        {
+            request.cacheExports.append(.init(type: "inline", attributes: [:]))
+        }
         for option in request.cacheExports where option.type == "local" {
             if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: "--cache-to") }
         }
@@ -271,7 +311,7 @@ struct BuildPlan {
     private static func cacheOption(_ text: String, flag: String, _ world: World) throws -> BuildRequest.CacheOption {
         guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
         let fields = try CSVFields(text, flag: flag)
-        guard let type = fields["type"] else { throw BuildPlanError("\(flag) \(text): type is missing") }
+        guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }
         var attributes = fields.attributes(without: ["type"])
         // Keys from the command line and a session token from the environment would not belong together.
         if type != "s3" || attributes["access_key_id"] == nil {
@@ -295,7 +335,7 @@ struct BuildPlan {
 
     static func pair(_ text: String, flag: String) throws(BuildPlanError) -> (String, String) {
         guard let equals = text.firstIndex(of: "="), equals > text.startIndex else {
-            throw BuildPlanError("\(flag) \(text): must be NAME=VALUE")
+            throw BuildPlanError(usage: "\(flag) \(text): must be NAME=VALUE")
         }
         return (String(text[..<equals]), String(text[text.index(after: equals)...]))
     }

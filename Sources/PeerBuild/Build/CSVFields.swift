@@ -57,9 +57,9 @@ struct CSVFields: Hashable {
                 current.append(character)
             }
         }
-        guard !isQuoted else { throw BuildPlanError("\(flag) \(text): a quote is not closed") }
+        guard !isQuoted else { throw BuildPlanError(usage: "\(flag) \(text): a quote is not closed") }
         parts.append(current)
-        guard !parts.contains("") else { throw BuildPlanError("\(flag) \(text): a field is empty") }
+        guard !parts.contains("") else { throw BuildPlanError(usage: "\(flag) \(text): a field is empty") }
         return parts
     }
 }
@@ -67,6 +67,11 @@ struct CSVFields: Hashable {
 /// A build that can't be submitted as asked.
 struct BuildPlanError: Error, Hashable, CustomStringConvertible, UserFacing {
     let description: String
+    let isUsage: Bool
 
-    init(_ description: String) { self.description = description }
+    /// A failure that depends on files or on the environment.
+    init(_ description: String) { (self.description, isUsage) = (description, false) }
+
+    /// A flag whose value is wrong in itself.
+    init(usage description: String) { (self.description, isUsage) = (description, true) }
 }

@@ -5,25 +5,30 @@ struct OutputFlags {
     private(set) var exporters: [BuildRequest.Exporter] = []
 
     init(_ options: BuildOptions) throws(BuildPlanError) {
-        for text in options.outputs {
+        for text in options.outputs where !text.isEmpty {
             if let exporter = try Self.exporter(text) { exporters.append(exporter) }
         }
+        let tags = options.tags.filter { !$0.isEmpty }
         if options.push, !exporters.contains(where: { $0.type == "image" }) {
-            guard !options.tags.isEmpty else { throw BuildPlanError("--push needs a name to push to: give -t") }
             exporters.append(.init(type: "image", attributes: ["push": "true"]))
         }
-        if options.load, !exporters.contains(where: { $0.type == "docker" }) {
+        if options.load, !exporters.contains(where: { $0.target == .dockerEngine }) {
             exporters.append(.init(type: "docker", target: .dockerEngine))
         }
         for index in exporters.indices where ["image", "oci", "docker"].contains(exporters[index].type) {
             if options.push, exporters[index].type == "image" { exporters[index].attributes["push"] = "true" }
-            if !options.tags.isEmpty, exporters[index].attributes["name"] == nil {
-                exporters[index].attributes["name"] = options.tags.joined(separator: ",")
+            if !tags.isEmpty { exporters[index].attributes["name"] = tags.joined(separator: ",") }
+            let attributes = exporters[index].attributes
+            if BuildxSyntax.boolean(attributes["push"] ?? "") == true, attributes["name", default: ""].isEmpty {
+                throw BuildPlanError(usage: "a push needs a name to push to: give -t")
             }
-            for text in options.annotations { try Self.annotate(&exporters[index], text) }
+            for text in options.annotations where !text.isEmpty { try Self.annotate(&exporters[index], text) }
         }
         let onStandardOutput = exporters.count { $0.target == .standardOutput }
-        guard onStandardOutput < 2 else { throw BuildPlanError("only one --output can go to standard output") }
+        guard exporters.count(where: { $0.layoutDirectory != nil }) < 2 else {
+            throw BuildPlanError(usage: "only one --output can have tar=false")
+        }
+        guard onStandardOutput < 2 else { throw BuildPlanError(usage: "only one --output can go to standard output") }
     }
 
     /// One `--output`; nil for `type=cacheonly`.
@@ -31,28 +36,31 @@ struct OutputFlags {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
         if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
         let fields = try CSVFields(text, flag: "--output")
-        guard let type = fields["type"] else { throw BuildPlanError("--output \(text): type is missing") }
+        guard let type = fields["type"] else { throw BuildPlanError(usage: "--output \(text): type is missing") }
         var attributes = fields.attributes(without: ["type", "dest"])
         let destination = fields["dest"]
+        let isLayout = BuildxSyntax.boolean(attributes["tar"] ?? "") == false
         switch type {
         case "cacheonly": return nil
         case "image", "registry":
-            guard destination == nil else { throw BuildPlanError("--output \(text): \(type) takes no dest") }
+            guard destination == nil else { throw BuildPlanError(usage: "--output \(text): \(type) takes no dest") }
             if type == "registry" { attributes["push"] = attributes["push"] ?? "true" }
             return .init(type: "image", attributes: attributes)
         case "local":
             guard let destination, destination != "-" else {
-                throw BuildPlanError("--output \(text): local needs dest=DIR")
+                throw BuildPlanError(usage: "--output \(text): local needs dest=DIR")
             }
             return .init(type: type, attributes: attributes, target: .directory(destination))
-        case "tar", "oci", "docker":
-            guard attributes["tar"] != "false" else {
-                throw BuildPlanError("--output \(text): tar=false is not supported; unpack the archive instead")
+        case "oci" where isLayout, "docker" where isLayout:
+            guard let destination, destination != "-" else {
+                throw BuildPlanError(usage: "--output \(text): tar=false needs dest=DIR")
             }
+            return .init(type: type, attributes: attributes, target: .layout(destination))
+        case "tar", "oci", "docker":
             return .init(type: type, attributes: attributes, target: try target(destination, type, text))
         default:
             throw BuildPlanError(
-                "--output \(text): type must be one of local, tar, oci, docker, image, registry, cacheonly")
+                usage: "--output \(text): type must be one of local, tar, oci, docker, image, registry, cacheonly")
         }
     }
 
@@ -78,7 +86,7 @@ struct OutputFlags {
         let key = name[name.index(after: colon)...]
         for type in name[..<colon].split(separator: ",") {
             guard types.contains(where: { type == $0 || type.hasPrefix($0 + "[") }) else {
-                throw BuildPlanError("--annotation \(text): \(type) is none of \(types.joined(separator: ", "))")
+                throw BuildPlanError(usage: "--annotation \(text): \(type) is none of \(types.joined(separator: ", "))")
             }
             exporter.attributes["annotation-\(type).\(key)"] = value
         }

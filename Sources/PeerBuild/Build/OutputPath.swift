@@ -5,13 +5,14 @@ internal import Glibc
 ///
 /// They are looked at before the build begins: what could not be written would only be known at its end.
 enum OutputPath {
-    /// Refuses a file that cannot be written.
-    static func checkFile(_ path: String, flag: String) throws(BuildPlanError) {
+    /// Refuses a file that cannot be written; with `createsParents` its directory need not exist yet.
+    static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(BuildPlanError) {
         if let isDirectory = isDirectory(path) {
             guard !isDirectory else { throw refusal(path, flag, EISDIR) }
             guard access(path, W_OK) == 0 else { throw refusal(path, flag, errno) }
             return
         }
+        if createsParents { return try checkDirectory(path, flag: flag) }
         let directory = parent(of: path)
         guard let isDirectory = isDirectory(directory) else {
             throw refusal(path, flag, errno, "directory \(directory)")

@@ -36,7 +36,9 @@ struct ReplayCommand: AsyncParsableCommand {
         defer { scratch.remove() }
         let credentials = try ShownBuild.credentials(environment)
         let wanted = try options.platform.map { text in
-            guard let platform = Platform(text) else { throw BuildPlanError("--platform \(text): no such platform") }
+            guard let platform = Platform(text) else {
+                throw BuildPlanError(usage: "--platform \(text): no such platform")
+            }
             return platform
         }
         let image = try await StoredImage(in: try await store(credentials, scratch), platform: wanted)
@@ -97,7 +99,7 @@ struct ReplayCommand: AsyncParsableCommand {
         let registry = "docker-image://"
         if name.hasPrefix(registry) { name.removeFirst(registry.count) }
         let reference: Reference
-        do { reference = try Reference(parsing: name) } catch { throw BuildPlanError("\(error)") }
+        do { reference = try Reference(parsing: name) } catch { throw BuildPlanError(usage: "\(error)") }
         let client = RegistryClient(
             configuration: RegistryConfiguration(hosts: try hosts()),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })

@@ -15,7 +15,7 @@ struct ShownBuild {
     var summarises = false
 
     private var mode: ProgressMode {
-        progress ?? environment["BUILDKIT_PROGRESS"].flatMap(ProgressMode.init(rawValue:)) ?? .auto
+        progress ?? environment["BUILDKIT_PROGRESS"].flatMap { try? ProgressMode.parse($0) } ?? .auto
     }
 
     /// Starts the command again as the root of a user namespace, if an ordinary user has to build without a node.

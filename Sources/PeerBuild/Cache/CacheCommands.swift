@@ -99,7 +99,7 @@ struct DurationArgument: ExpressibleByArgument, Hashable {
     let nanoseconds: Int64
 
     private static let units: [(suffix: String, seconds: Double)] = [
-        ("ms", 0.001), ("h", 3_600), ("m", 60), ("s", 1),
+        ("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 0.001), ("h", 3_600), ("m", 60), ("s", 1),
     ]
 
     init?(argument: String) {

@@ -7,17 +7,8 @@ struct BuildkitdArguments {
     /// A place inside the volume that the drivers of buildx keep, which a real buildkitd may have used before.
     static let root = "/var/lib/buildkit/peerbuild"
     static let socket = "unix:///run/buildkit/buildkitd.sock"
-    static let configurationFile = "/etc/buildkit/buildkitd.toml"
 
-    /// Keys of `buildkitd.toml` that tune parts which a node does not have.
-    ///
-    /// Keys that restrict builds are not among them.
-    static let idleKeys: Set<String> = [
-        "trace", "otel", "system", "dns", "grpc.debugAddress", "worker.containerd", "worker.oci.enabled",
-        "worker.oci.snapshotter", "worker.oci.rootless", "worker.oci.noProcessSandbox", "worker.oci.cniPoolSize",
-        "worker.oci.bridgeName",
-    ]
-    /// Flags of that kind: those without a value, and those with one.
+    /// Flags that tune parts which a node does not have: those without a value, and those with one.
     private static let idleSwitches: Set<String> = [
         "rootless", "oci-worker-rootless", "oci-worker-no-process-sandbox", "save-cache-debug",
     ]
@@ -50,7 +41,7 @@ struct BuildkitdArguments {
                     argument.hasPrefix("-") && name.count > 1 ? "--" + parts.joined(separator: "=") : argument)
             }
         }
-        guard faults.isEmpty else { throw NodeConfigurationError(faults: faults) }
+        guard faults.isEmpty else { throw NodeConfigurationError(faults: faults, isUsage: true) }
     }
 
     /// What holds unless flags, environment or file say otherwise.
@@ -67,7 +58,7 @@ struct BuildkitdArguments {
     private mutating func readSwitch(_ name: String, _ text: String?) -> Bool {
         guard Self.idleSwitches.contains(name) || ["debug", "trace", "oci-worker-gc", "cdi-disabled"].contains(name)
         else { return false }
-        guard let isOn = Self.truth(text ?? "true") else {
+        guard let isOn = BuildxSyntax.boolean(text ?? "true") else {
             faults.append("--\(name): \"\(text ?? "")\" must be true or false")
             return true
         }
@@ -93,8 +84,8 @@ struct BuildkitdArguments {
         let text = inline ?? (rest.first?.hasPrefix("-") == false ? rest.removeFirst() : "")
         switch name {
         case _ where Self.idleOptions.contains(name): settings.remarks.append("\(origin) has no effect in PeerBuild")
-        case "oci-worker" where text == "auto" || Self.truth(text) == true: break
-        case "containerd-worker" where text == "auto" || Self.truth(text) == false: break
+        case "oci-worker" where text == "auto" || BuildxSyntax.boolean(text) == true: break
+        case "containerd-worker" where text == "auto" || BuildxSyntax.boolean(text) == false: break
         case "oci-worker-gc-keepstorage": readSpace(text, origin: origin)
         case "oci-max-parallelism":
             guard text != "0" else { break }
@@ -122,10 +113,5 @@ struct BuildkitdArguments {
             }
             if megabytes > 0 { settings.set(key, ["\(Int64(megabytes) * 1_000_000)"], origin: origin) }
         }
-    }
-
-    /// As Go reads a Boolean.
-    private static func truth(_ text: String) -> Bool? {
-        ["1": true, "t": true, "true": true, "0": false, "f": false, "false": false][text.lowercased()]
     }
 }

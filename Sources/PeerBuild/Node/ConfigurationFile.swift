@@ -5,31 +5,31 @@ internal import Worker
 
 /// The `--config` file: TOML in the shape of `buildkitd.toml`, with a `[cluster]` part.
 ///
-/// Every key must be known; all faults are reported at once, each with its line.
+/// A file that buildkitd accepts is accepted, with a warning for each key that has no effect (`BuildkitdKeys`). All faults are
+/// reported at once, each with its line.
 struct ConfigurationFile {
     private let path: String
     private let lines: KeyLines
-    private var idleKeys: Set<String> = []
+    private let root: TOMLTable
     private var settings = NodeSettings()
     private var faults: [String] = []
 
-    /// Reads settings from TOML text; `path` is for messages, and `idleKeys` such as `grpc.uid` get a remark, no fault.
-    static func settings(
-        in text: String, path: String, idleKeys: Set<String> = []
-    ) throws(NodeConfigurationError) -> NodeSettings {
+    /// Reads settings from TOML text; `path` is for messages.
+    static func settings(in text: String, path: String) throws(NodeConfigurationError) -> NodeSettings {
         let table: TOMLTable
         do { table = try TOMLTable(string: text) } catch {
-            throw NodeConfigurationError(faults: ["\(path): \(Self.reason(error))"])
+            throw NodeConfigurationError(faults: ["\(path): \(Self.reason(error))"], isUsage: true)
         }
-        var file = ConfigurationFile(path: path, lines: KeyLines(text))
-        file.idleKeys = idleKeys
+        var file = ConfigurationFile(path: path, lines: KeyLines(text), root: table)
         file.readRoot(table)
-        guard file.faults.isEmpty else { throw NodeConfigurationError(faults: file.faults) }
+        file.refuseProtections()
+        guard file.faults.isEmpty else { throw NodeConfigurationError(faults: file.faults, isUsage: true) }
         return file.settings
     }
 
-    private init(path: String, lines: KeyLines) {
+    private init(path: String, lines: KeyLines, root: TOMLTable) {
         self.path = path
+        self.root = root
         self.lines = lines
     }
 
@@ -44,7 +44,11 @@ struct ConfigurationFile {
         for (key, value) in Self.entries(table) {
             switch key {
             case "root": set(.root, value, [key])
-            case "debug": setFlag(value, [key]) { if $0 { $1.set(.logLevel, ["debug"], origin: $2) } }
+            case "debug", "trace":
+                guard boolValue(value, [key]) == true, !isSet(["log", "level"]) else { continue }
+                settings.set(.logLevel, [key], origin: origin([key]))
+            case "proxyNetwork": set(.proxyNetwork, value, [key])
+            case "frontend": readFrontends(value)
             case "provenanceEnvDir": set(.provenanceDirectory, value, [key])
             case "insecure-entitlements": set(.entitlement, value, [key])
             case "log": section(value, [key], ["level": .logLevel, "format": .logFormat])
@@ -84,6 +88,8 @@ struct ConfigurationFile {
         for (key, value) in Self.entries(table) {
             switch key {
             case "address": set(.addr, value, ["grpc", key])
+            case "uid": set(.socketUser, value, ["grpc", key])
+            case "gid": set(.socketGroup, value, ["grpc", key])
             case "insecure": set(.insecure, value, ["grpc", key])
             case "tls": section(value, ["grpc", key], ["ca": .authority, "cert": .certificate, "key": .key])
             default: unknown(["grpc", key])
@@ -91,11 +97,27 @@ struct ConfigurationFile {
         }
     }
 
+    private mutating func readFrontends(_ value: any TOMLValueConvertible) {
+        guard let table = tableValue(value, ["frontend"]) else { return }
+        for (key, value) in Self.entries(table) {
+            let place = ["frontend", key]
+            switch key {
+            case "dockerfile.v0": section(value, place, ["enabled": .dockerfileFrontend])
+            case "gateway.v0":
+                section(value, place, ["enabled": .gatewayFrontend, "allowedRepositories": .frontendRepository])
+            default: unknown(place)
+            }
+        }
+    }
+
+    /// The worker table that applies: the one that buildkitd would build with.
+    private var workerName: String { lookUp(["worker", "oci", "enabled"])?.bool == false ? "containerd" : "oci" }
+
     private mutating func readWorker(_ value: any TOMLValueConvertible) {
         guard let table = tableValue(value, ["worker"]) else { return }
         for (key, value) in Self.entries(table) {
-            guard key == "oci" else {
-                unknown(["worker", key])
+            guard key == workerName else {
+                if lookUp(["worker", key, "enabled"])?.bool != false { unknown(["worker", key]) }
                 continue
             }
             for (name, value) in value.table.map(Self.entries) ?? [] where name == "gcpolicy" {
@@ -109,7 +131,7 @@ struct ConfigurationFile {
                     "platforms": .platform, "labels": .label, "max-parallelism": .slots, "binary": .runtime,
                     "maxUsedSpace": .cacheMax, "no-new-privileges": .noNewPrivileges,
                     "networkMode": .networkMode, "bridgeSubnet": .networkRange,
-                ], elsewhere: ["gcpolicy"])
+                ], elsewhere: ["gcpolicy", "enabled"])
         }
     }
 
@@ -119,10 +141,12 @@ struct ConfigurationFile {
             faults.append("\(origin(place)) must be tables, each written [[\(place.joined(separator: "."))]]")
             return
         }
-        settings.policies = array.compactMap { $0.table }.map { readPolicy($0, place) }
+        let policies = array.compactMap { $0.table }.compactMap { readPolicy($0, place) }
+        settings.policies = policies.isEmpty ? nil : policies
     }
 
-    private mutating func readPolicy(_ table: TOMLTable, _ place: [String]) -> DiskLimits.Policy {
+    /// Nil for a policy whose filters cannot be applied; without them it would remove more than it should.
+    private mutating func readPolicy(_ table: TOMLTable, _ place: [String]) -> DiskLimits.Policy? {
         var policy = DiskLimits.Policy()
         for (key, value) in Self.entries(table) {
             let place = place + [key]
@@ -131,11 +155,12 @@ struct ConfigurationFile {
             case "filters":
                 policy.filters = stringValues(value, place) ?? []
                 do throws(UsageFilterError) { _ = try UsageFilter.parseUsage(policy.filters) } catch {
-                    faults.append("\(origin(place)): \(error)")
+                    settings.remarks.append("\(origin(place)): \(error); this policy is ignored")
+                    return nil
                 }
             case "keepDuration": policy.keepDuration = duration(value, place)
             // The older name of the same.
-            case "reservedSpace", "keepBytes": policy.reserved = diskSpace(value, place)
+            case "reservedSpace", "keepBytes": policy.reserved = diskSpace(value, place) ?? policy.reserved
             case "maxUsedSpace": policy.maximum = diskSpace(value, place)
             case "minFreeSpace": policy.minimumFree = diskSpace(value, place)
             default: unknown(place)
@@ -146,16 +171,15 @@ struct ConfigurationFile {
 
     private mutating func diskSpace(_ value: any TOMLValueConvertible, _ place: [String]) -> DiskSpace? {
         let text = Self.scalar(value) ?? ""
-        let space = DiskSpace(argument: text)
+        let space = BuildkitdKeys.diskSpace(text)
         if space == nil { faults.append("\(origin(place)): \"\(text)\" \(DiskSpace.expected)") }
-        return space
+        return space == .bytes(0) ? nil : space
     }
 
     /// Nanoseconds; a bare number is seconds.
     private mutating func duration(_ value: any TOMLValueConvertible, _ place: [String]) -> Int64 {
         let text = Self.scalar(value) ?? ""
-        let seconds = Int64(text) == nil ? text : text + "s"
-        if let duration = DurationArgument(argument: seconds) { return duration.nanoseconds }
+        if let nanoseconds = BuildkitdKeys.nanoseconds(text) { return nanoseconds }
         faults.append("\(origin(place)): \"\(text)\" must be a time such as 48h, or a number of seconds")
         return 0
     }
@@ -168,7 +192,10 @@ struct ConfigurationFile {
             let place = ["cdi", key]
             switch key {
             case "disabled": isDisabled = boolValue(value, place) ?? false
-            case "specDirs": devices.directories = stringValues(value, place) ?? []
+            case "specDirs":
+                if let directories = stringValues(value, place), !directories.isEmpty {
+                    devices.directories = directories
+                }
             case "autoAllowed": devices.allowed = Set(stringValues(value, place) ?? [])
             default: unknown(place)
             }
@@ -179,7 +206,7 @@ struct ConfigurationFile {
 
     private mutating func readRegistries(_ value: any TOMLValueConvertible) {
         guard let table = tableValue(value, ["registry"]) else { return }
-        for (host, value) in Self.entries(table) {
+        for (host, value) in Self.pairs(table) {
             guard let entry = tableValue(value, ["registry", host]) else { continue }
             var registry = RegistrySettings()
             for (key, value) in Self.entries(entry) {
@@ -209,8 +236,28 @@ struct ConfigurationFile {
 
     // MARK: Values
 
+    /// The contents of a table of settings, with keys in their documented spelling.
     private static func entries(_ table: TOMLTable) -> [(String, any TOMLValueConvertible)] {
+        pairs(table).map { (BuildkitdKeys.spelling(of: $0.0), $0.1) }.sorted { $0.0 < $1.0 }
+    }
+
+    /// The contents of a table whose keys the user chooses.
+    private static func pairs(_ table: TOMLTable) -> [(String, any TOMLValueConvertible)] {
         table.keys.sorted().compactMap { key in table[key].map { (key, $0) } }
+    }
+
+    private func lookUp(_ place: [String]) -> (any TOMLValueConvertible)? {
+        var found: (any TOMLValueConvertible)? = root
+        for key in place { found = found?.table.flatMap { Self.entries($0).first { $0.0 == key }?.1 } }
+        return found
+    }
+
+    private func isSet(_ place: [String]) -> Bool { lookUp(place).map { !Self.isEmpty($0) } ?? false }
+
+    /// Whether the value is what buildkitd assumes when the key is missing.
+    private static func isEmpty(_ value: any TOMLValueConvertible) -> Bool {
+        if let table = value.table { return pairs(table).allSatisfy { isEmpty($0.1) } }
+        return value.array?.isEmpty ?? ["", "0", "false"].contains(scalar(value))
     }
 
     private func origin(_ place: [String]) -> String {
@@ -218,23 +265,34 @@ struct ConfigurationFile {
         return "\(path)\(line): \(place.joined(separator: "."))"
     }
 
+    /// Reports a key that no setting belongs to: a fault in PeerBuild's own tables, elsewhere a warning.
     private mutating func unknown(_ place: [String]) {
-        guard !idleKeys.contains(place.joined(separator: ".")) else {
-            return settings.remarks.append("\(origin(place)) has no effect in PeerBuild")
+        guard place.count == 1 || BuildkitdKeys.tables.contains(place[0]) else {
+            return faults.append("\(origin(place)) is not a known key")
         }
-        faults.append("\(origin(place)) is not a known key")
+        guard let key = place.last, BuildkitdKeys.unsupported.contains(key) || key == "containerd" else {
+            return settings.remarks.append("\(origin(place)) is not a known key and is ignored")
+        }
+        let isDefault = key == "snapshotter" && ["auto", "overlayfs"].contains(lookUp(place)?.string)
+        if isSet(place), !isDefault { settings.remarks.append("\(origin(place)) has no effect in PeerBuild") }
+    }
+
+    private mutating func refuseProtections() {
+        for (place, feature) in BuildkitdKeys.protections(worker: workerName) where isSet(place) {
+            faults.append(
+                "\(origin(place)): PeerBuild does not support \(feature), and ignoring this key would weaken security; "
+                    + "remove it to run without")
+        }
     }
 
     private mutating func set(_ key: NodeSettings.Key, _ value: any TOMLValueConvertible, _ place: [String]) {
-        guard let texts = stringValues(value, place) else { return }
-        settings.set(key, texts, origin: origin(place))
-    }
-
-    private mutating func setFlag(
-        _ value: any TOMLValueConvertible, _ place: [String], _ apply: (Bool, inout NodeSettings, String) -> Void
-    ) {
-        guard let flag = boolValue(value, place) else { return }
-        apply(flag, &settings, origin(place))
+        guard var texts = stringValues(value, place) else { return }
+        if place.count == 1 || BuildkitdKeys.tables.contains(place[0]) {
+            let translated = BuildkitdKeys.translate(texts, of: key)
+            texts = translated.texts
+            if let warning = translated.warning { settings.remarks.append("\(origin(place)): \(warning)") }
+        }
+        settings.set(key, texts, origin: origin(place), isFromFile: true)
     }
 
     private mutating func tableValue(_ value: any TOMLValueConvertible, _ place: [String]) -> TOMLTable? {
@@ -255,7 +313,7 @@ struct ConfigurationFile {
             let texts = array.map { $0.string }
             if texts.allSatisfy({ $0 != nil }) { return texts.compactMap { $0 } }
         } else if let table = value.table {
-            let pairs = Self.entries(table).map { key, value in value.string.map { "\(key)=\($0)" } }
+            let pairs = Self.pairs(table).map { key, value in value.string.map { "\(key)=\($0)" } }
             if pairs.allSatisfy({ $0 != nil }) { return pairs.compactMap { $0 } }
         } else if let text = Self.scalar(value) {
             return [text]
@@ -265,6 +323,7 @@ struct ConfigurationFile {
     }
 
     private static func scalar(_ value: any TOMLValueConvertible) -> String? {
-        value.string ?? value.int.map(String.init) ?? value.bool.map(String.init)
+        if let number = value.double { return "\(number)" }
+        return value.string ?? value.int.map(String.init) ?? value.bool.map(String.init)
     }
 }

@@ -1,10 +1,12 @@
+internal import OCI
+
 /// The lines on which the keys of a TOML text stand, as the parser tells no positions of values.
 struct KeyLines {
     private var lines: [[String]: Int] = [:]
 
     init(_ text: String) {
         var section: [String] = []
-        for (index, line) in text.split(separator: "\n", omittingEmptySubsequences: false).enumerated() {
+        for (index, line) in text.lines.enumerated() {
             let trimmed = line.drop { $0 == " " || $0 == "\t" }
             if trimmed.hasPrefix("[") {
                 section = Self.parts(trimmed.drop { $0 == "[" }, until: "]")
@@ -16,12 +18,12 @@ struct KeyLines {
     }
 
     /// The line, counted from 1, of a key given by its path.
-    func line(of place: [String]) -> Int? { lines[place] }
+    func line(of place: [String]) -> Int? { lines[place.map { $0.lowercased() }] }
 
     /// A dotted key stands for each of its parents too, unless they have lines of their own.
     private mutating func remember(_ place: [String], _ line: Int) {
         for count in 1...max(1, place.count) where count <= place.count {
-            let prefix = Array(place.prefix(count))
+            let prefix = place.prefix(count).map { $0.lowercased() }
             lines[prefix] = lines[prefix] ?? line
         }
     }

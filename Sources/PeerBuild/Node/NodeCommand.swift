@@ -2,6 +2,8 @@ internal import ArgumentParser
 internal import BuildKitAPI
 internal import Foundation
 internal import Glibc
+internal import PeerRuntime
+internal import Ports
 internal import Rootless
 
 /// `peerbuild node`.
@@ -10,7 +12,7 @@ struct NodeCommand: AsyncParsableCommand {
         commandName: "node", abstract: "Runs a node until it is interrupted.",
         discussion: """
             Every setting can also come from the environment (PEERBUILD_JOIN, PEERBUILD_SLOTS, ...; \
-            PEERBUILD_NODE_NAME for the name) or from the file given with --config. \
+            PEERBUILD_NODE_NAME for the name) or from the configuration file. \
             Flags override the environment, which overrides the file.
             """)
 
@@ -48,7 +50,9 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "Time after which a step is killed, or 0 for no limit (default 6h).") var stepTimeout: String?
     @Option(help: "KEY=VALUE that status shows; may be repeated.") var label: [String] = []
     @Option(help: "Platform to run steps for; may be repeated.") var platform: [String] = []
-    @Option(help: "TOML file in the shape of buildkitd.toml.") var config: String?
+    @Option(help: "TOML file in the shape of buildkitd.toml (default \(ConfigurationFiles.system), if it exists).")
+    var config: String?
+    @Flag(help: "Validates the configuration, prints the effective settings and exits.") var checkConfig = false
     @Option(help: "trace, debug, info, warn or error.") var logLevel: String?
     @Option(help: "text or json.") var logFormat: String?
     @Option(name: .customLong("tlscacert"), help: "CA certificate to verify clients with.")
@@ -73,37 +77,65 @@ struct NodeCommand: AsyncParsableCommand {
 
     /// Runs the node; as `buildkitd` it has that program's flags and paths too.
     func run(as buildkitd: BuildkitdArguments?) async throws {
-        try NamespaceEntry.enter()
         let environment = ProcessInfo.processInfo.environment
+        let defaultFiles = ConfigurationFiles.existing(environment: environment, asBuildkitd: buildkitd != nil)
+        if checkConfig { return try printConfiguration(environment, defaultFiles, as: buildkitd) }
+        try NamespaceEntry.enter()
         let inherited: InheritedSockets
         do { inherited = try InheritedSockets(environment: environment) } catch { throw NodeServiceError(error) }
         let configuration = try resolved(
-            environment: environment, inherited: inherited.addresses.map(\.description), as: buildkitd)
+            environment: environment, defaultFiles: defaultFiles, inherited: inherited.addresses.map(\.description),
+            as: buildkitd)
         try await Self.serve(configuration, inherited: inherited)
     }
 
+    private func printConfiguration(
+        _ environment: [String: String], _ defaultFiles: [String], as buildkitd: BuildkitdArguments?
+    ) throws {
+        // Sockets of the service manager exist only when it starts the node.
+        let settings = try settings(environment, defaultFiles, inherited: nil, as: buildkitd)
+        let configuration = try settings.configuration(hostName: Self.hostName)
+        for remark in configuration.remarks { Terminal.printError("peerbuild: warning: \(remark)") }
+        let parameters = try configuration.parameters()
+        let problems = parameters.checkCertificates().filter { $0.status == .error }
+        guard problems.isEmpty else { throw NodeConfigurationError(faults: problems.map(\.message)) }
+        let files = paths(environment, defaultFiles)
+        Terminal.printResult(EffectiveSettings.text(settings, configuration, slots: parameters.slots, files: files))
+    }
+
     /// Flags over environment over file over defaults, checked as a whole.
+    ///
+    /// `defaultFiles` are read unless a flag or the environment names a file; later ones override earlier ones.
     func resolved(
-        environment: [String: String], inherited: [String] = [], as buildkitd: BuildkitdArguments? = nil
+        environment: [String: String], defaultFiles: [String] = [], inherited: [String]? = [],
+        as buildkitd: BuildkitdArguments? = nil
     ) throws(NodeConfigurationError) -> NodeConfiguration {
+        var configuration = try settings(environment, defaultFiles, inherited: inherited, as: buildkitd)
+            .configuration(hostName: Self.hostName)
+        configuration.files = paths(environment, defaultFiles)
+        return configuration
+    }
+
+    private func paths(_ environment: [String: String], _ defaultFiles: [String]) -> [String] {
+        (config ?? environment["PEERBUILD_CONFIG"]).map { $0.isEmpty ? [] : [$0] } ?? defaultFiles
+    }
+
+    /// `inherited` is nil if this process will not serve clients.
+    private func settings(
+        _ environment: [String: String], _ defaultFiles: [String], inherited: [String]?,
+        as buildkitd: BuildkitdArguments?
+    ) throws(NodeConfigurationError) -> NodeSettings {
         var file = NodeSettings()
-        let usual = BuildkitdArguments.configurationFile
-        let hasUsual = buildkitd != nil && FileManager.default.fileExists(atPath: usual)
-        if let path = config ?? environment["PEERBUILD_CONFIG"] ?? (hasUsual ? usual : nil) {
-            guard let data = FileManager.default.contents(atPath: path) else {
-                throw NodeConfigurationError(faults: ["--config: \"\(path)\" can't be read"])
-            }
-            file = try ConfigurationFile.settings(
-                in: String(decoding: data, as: UTF8.self), path: path,
-                idleKeys: buildkitd == nil ? [] : BuildkitdArguments.idleKeys)
-        }
+        for path in paths(environment, defaultFiles) { file = try ConfigurationFiles.read(path).overriding(file) }
         var settings = flags.overriding(buildkitd?.settings ?? NodeSettings())
             .overriding(NodeSettings(environment: environment)).overriding(file)
-        try settings.serve(inherited: inherited)
-        if buildkitd != nil {
-            settings = settings.overriding(BuildkitdArguments.defaults(hasKey: settings.values[.clusterKeyFile] != nil))
+        if let inherited {
+            try settings.serve(inherited: inherited)
+        } else {
+            settings.values[.addr]?.texts.removeAll { $0 == "fd://" }
         }
-        return try settings.configuration(hostName: Self.hostName)
+        guard buildkitd != nil else { return settings }
+        return settings.overriding(BuildkitdArguments.defaults(hasKey: settings.values[.clusterKeyFile] != nil))
     }
 
     private var flags: NodeSettings {

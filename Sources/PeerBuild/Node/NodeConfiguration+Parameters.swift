@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Foundation
 internal import OCI
 internal import PeerRuntime
+internal import Ports
 internal import Registry
 internal import Sodium
 
@@ -53,6 +54,8 @@ extension NodeConfiguration {
         parameters.platforms = platforms.isEmpty ? [.host] : platforms
         parameters.registries = registries.mapValues(\.host)
         parameters.entitlements = Set(entitlements.map(\.rawValue))
+        parameters.frontends = frontends
+        parameters.checkCertificates = { [tls = apiTLS] in tls?.diagnose() ?? [] }
         parameters.runtimePath = runtime
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges

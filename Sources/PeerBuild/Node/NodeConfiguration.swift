@@ -1,5 +1,6 @@
 internal import DiskAccount
 internal import OCI
+internal import Ports
 internal import Rootless
 internal import Worker
 
@@ -24,6 +25,15 @@ struct NodeConfiguration: Sendable, Hashable {
     var root = NodeConfiguration.defaultRoot
     /// Client API listeners: `unix:///PATH` or `tcp://HOST:PORT`.
     var addresses: [ListenAddress] = []
+    /// Owner and group of the Unix sockets among them; nil leaves those of the process.
+    var socketUser: UInt32?
+    var socketGroup: UInt32?
+    /// Whether the file asks for a client address without client authentication, and the node has warned of it.
+    var toleratesExposedClients = false
+    /// The frontends that this node's clients may use.
+    var frontends = FrontendRestrictions()
+    /// The configuration files that were read.
+    var files: [String] = []
     /// Where the page, metrics and probes are served.
     var http = HTTPSetting.usual
     /// The address of the live page in builds' links, without a slash at its end; nil for that of a node.

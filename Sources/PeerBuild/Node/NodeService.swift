@@ -14,17 +14,20 @@ extension NodeCommand {
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
     static func serve(_ configuration: NodeConfiguration, inherited: InheritedSockets) async throws {
         let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
+        for file in configuration.files { logger.info("reading settings from \(file)") }
         for remark in configuration.remarks { logger.warning("\(remark)") }
         var parameters = try configuration.parameters()
         UserDirectories.current?.prepare(for: configuration.apiAddresses)
         do {
             try APIAddress.checkExposure(
-                configuration.apiAddresses, hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
+                configuration.apiAddresses, hasTLS: configuration.tls != nil,
+                allowsPlaintext: configuration.isInsecure || configuration.toleratesExposedClients)
             let port = try HTTPPort(configuration)
             port?.enter(in: &parameters)
             let service = try await RunningNode.start(
                 parameters, addresses: configuration.apiAddresses, inherited: inherited, tls: configuration.apiTLS,
                 logger: logger)
+            setSocketOwners(configuration, except: inherited.addresses, logger)
             let web: HTTPServer?
             do { web = try port?.serve(service, logger: logger) } catch {
                 await service.stop(grace: .zero)
@@ -42,6 +45,16 @@ extension NodeCommand {
             await web?.stop()
         } catch {
             throw NodeServiceError(error)
+        }
+    }
+
+    /// Applies `grpc.uid` and `grpc.gid`; after a failure the socket stays with the node's own user and group.
+    private static func setSocketOwners(_ configuration: NodeConfiguration, except: [APIAddress], _ logger: Logger) {
+        guard configuration.socketUser != nil || configuration.socketGroup != nil else { return }
+        for case .unix(let path) in configuration.apiAddresses.filter({ !except.contains($0) })
+        where lchown(path, configuration.socketUser ?? .max, configuration.socketGroup ?? .max) != 0 {
+            let reason = String(cString: strerror(errno))
+            logger.warning("cannot give \(path) the owner that grpc.uid and grpc.gid name: \(reason)")
         }
     }
 }

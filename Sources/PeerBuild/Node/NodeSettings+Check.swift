@@ -6,6 +6,7 @@ internal import Worker
 /// Everything that is wrong with a node's configuration, all at once.
 struct NodeConfigurationError: Error, Hashable, CustomStringConvertible, UserFacing {
     let faults: [String]
+    var isUsage = false
 
     var description: String { "the configuration can't be used:\n" + faults.map { "  " + $0 }.joined(separator: "\n") }
 }
@@ -20,7 +21,7 @@ extension NodeSettings {
     func configuration(hostName: String) throws(NodeConfigurationError) -> NodeConfiguration {
         var check = Check(settings: self, hostName: hostName)
         let configuration = check.run()
-        guard check.faults.isEmpty else { throw NodeConfigurationError(faults: check.faults) }
+        guard check.faults.isEmpty else { throw NodeConfigurationError(faults: check.faults, isUsage: true) }
         return configuration
     }
 
@@ -32,6 +33,7 @@ extension NodeSettings {
         mutating func run() -> NodeConfiguration {
             var result = NodeConfiguration(name: text(.name) ?? hostName)
             checkName(result.name, .name)
+            result.remarks = settings.remarks
             result.root = text(.root) ?? result.root
             if !result.root.hasPrefix("/") { fault(.root, result.root, "must be an absolute path") }
             result.clusterName = text(.clusterName) ?? result.clusterName
@@ -59,8 +61,8 @@ extension NodeSettings {
             readLog(&result)
             readTLS(&result)
             readHTTP(&result)
+            readBuildkitdSettings(&result)
             result.registries = settings.registries
-            result.remarks = settings.remarks
             result.devices = settings.devices ?? result.devices
             return result
         }
@@ -140,7 +142,9 @@ extension NodeSettings {
             disk.reserved = diskSpace(.cacheReserved)
             disk.minimumFree = diskSpace(.cacheFreeMin)
             // Sizes and shares can only be compared on the disk itself.
-            if case (.bytes(let reserved)?, .bytes(let most)?) = (disk.reserved, disk.maximum), reserved > most {
+            if case (.bytes(let reserved)?, .bytes(let most)?) = (disk.reserved, disk.maximum), reserved > most,
+                settings.values[.cacheReserved]?.isFromFile != true
+            {
                 fault(.cacheReserved, text(.cacheReserved) ?? "", "is more than --cache-max")
             }
         }
@@ -297,6 +301,7 @@ extension NodeSettings {
             }
             guard result.tls == nil, !result.isInsecure else { return }
             for case .tcp(let host, let port) in result.addresses where !Self.isLoopback(host) {
+                if toleratesExposure(of: "tcp://\(host):\(port)", &result) { continue }
                 fault(
                     .addr, "tcp://\(host):\(port)",
                     "is reachable from other machines: give --tlscacert, --tlscert and --tlskey, or --insecure")
@@ -325,11 +330,11 @@ extension NodeSettings {
 
         // MARK: Values
 
-        private func texts(_ key: Key) -> [String]? { settings.values[key]?.texts }
+        func texts(_ key: Key) -> [String]? { settings.values[key]?.texts }
         func text(_ key: Key) -> String? { texts(key)?.last }
 
         /// False when it is not set, or set to what is no flag.
-        private mutating func flag(_ key: Key) -> Bool {
+        mutating func flag(_ key: Key) -> Bool {
             guard let text = text(key) else { return false }
             if let flag = Bool(text) { return flag }
             fault(key, text, "must be true or false")

@@ -14,6 +14,7 @@ extension NodeSettings {
             ])
         }
         let own = given.texts.filter { $0 != Self.inheritedAddress && !addresses.contains($0) }
-        set(.addr, addresses + own, origin: own.isEmpty ? "the socket unit" : given.origin + " or the socket unit")
+        let origin = own.isEmpty ? "the socket unit" : given.origin + " or the socket unit"
+        set(.addr, addresses + own, origin: origin, isFromFile: given.isFromFile)
     }
 }

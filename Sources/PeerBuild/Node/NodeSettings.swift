@@ -7,6 +7,12 @@ struct NodeSettings: Sendable {
     enum Key: String, CaseIterable, Sendable {
         case name, root, addr, bind, advertise, join, slots, label, platform, insecure, runtime, mdns
         case http
+        case socketUser = "socket-uid"
+        case socketGroup = "socket-gid"
+        case proxyNetwork = "proxy-network"
+        case dockerfileFrontend = "dockerfile-frontend"
+        case gatewayFrontend = "gateway-frontend"
+        case frontendRepository = "allowed-frontend-repository"
         case pageURL = "page-url"
         case clusterKeyFile = "cluster-key-file"
         case clusterName = "cluster-name"
@@ -54,7 +60,7 @@ struct NodeSettings: Sendable {
 
         var isList: Bool {
             switch self {
-            case .addr, .advertise, .join, .label, .platform, .entitlement, .localCacheMount: true
+            case .addr, .advertise, .join, .label, .platform, .entitlement, .localCacheMount, .frontendRepository: true
             default: false
             }
         }
@@ -64,6 +70,7 @@ struct NodeSettings: Sendable {
     struct Value: Sendable, Hashable {
         var texts: [String]
         var origin: String
+        var isFromFile = false
     }
 
     var values: [Key: Value] = [:]
@@ -86,9 +93,9 @@ struct NodeSettings: Sendable {
 
     init() {}
 
-    mutating func set(_ key: Key, _ texts: [String], origin: String) {
+    mutating func set(_ key: Key, _ texts: [String], origin: String, isFromFile: Bool = false) {
         guard !texts.isEmpty else { return }
-        values[key] = Value(texts: texts, origin: origin)
+        values[key] = Value(texts: texts, origin: origin, isFromFile: isFromFile)
     }
 
     /// These settings where they say something, else those of `other`.

@@ -11,7 +11,7 @@ package struct SubordinateIDs {
 
     /// Reads the lines `OWNER:FIRST:COUNT` and leaves all others out.
     package init(_ text: String) {
-        entries = text.split(separator: "\n").compactMap { line in
+        entries = text.split(whereSeparator: \.isNewline).compactMap { line in
             let fields = line.split(separator: ":")
             guard fields.count == 3, let first = UInt32(fields[1]), let count = UInt32(fields[2]), count > 0,
                 Int(first) + Int(count) <= IDMap.idsMax

@@ -100,7 +100,7 @@ package struct PatternMatcher: Sendable {
     }
 
     private static func trimmed(_ text: String) -> String {
-        let isSpace: (Character) -> Bool = { $0 == " " || $0 == "\t" || $0 == "\r" || $0 == "\n" }
+        let isSpace: (Character) -> Bool = { [" ", "\t", "\r", "\n", "\r\n"].contains($0) }
         return String(text.drop(while: isSpace).reversed().drop(while: isSpace).reversed())
     }
 

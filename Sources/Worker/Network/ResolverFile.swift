@@ -1,4 +1,5 @@
 internal import Glibc
+internal import OCI
 
 /// `/etc/resolv.conf`, as far as steps need it changed (resolv.conf(5)).
 package struct ResolverFile {
@@ -10,11 +11,11 @@ package struct ResolverFile {
 
     static var ofTheMachine: ResolverFile { ResolverFile(MachineNetwork.read(path) ?? "") }
 
-    package var nameServers: [String] { text.split(separator: "\n").compactMap(Self.nameServer) }
+    package var nameServers: [String] { text.lines.compactMap(Self.nameServer) }
 
     /// The file with another address for each server that only this machine reaches; nil leaves a server out.
     package func replacingLocalServers(_ replace: (String) throws -> String?) rethrows -> String {
-        try text.split(separator: "\n", omittingEmptySubsequences: false).compactMap { line in
+        try text.lines.compactMap { line in
             guard let server = Self.nameServer(line), Self.isLocal(server) else { return String(line) }
             return try replace(server).map { "nameserver \($0)" }
         }.joined(separator: "\n")

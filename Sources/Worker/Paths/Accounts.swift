@@ -42,7 +42,7 @@ struct Accounts {
 
     private static func lines(_ content: [UInt8]?) -> [[String]] {
         (content ?? []).split(separator: UInt8(ascii: "\n")).map { line in
-            String(decoding: line, as: UTF8.self)
+            String(decoding: line.dropLast(line.last == UInt8(ascii: "\r") ? 1 : 0), as: UTF8.self)
                 .split(separator: ":", omittingEmptySubsequences: false).map(String.init)
         }
     }

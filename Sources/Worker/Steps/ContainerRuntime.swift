@@ -12,17 +12,18 @@ struct ContainerRuntime {
     /// Whether it can leave control groups to its caller, which is crun's own option.
     var canLeaveGroups: Bool { isCrun }
 
-    /// Uses the configured program, or the first one found.
+    /// Uses the configured program, which is a path or a name in `PATH`, or else the first one found.
     init(configured: String?) throws(OperationError) {
-        if let configured {
+        if let configured, configured.contains("/") {
             guard access(configured, X_OK) == 0 else { throw .runtimeMissing(searched: [configured]) }
             path = configured
             return
         }
         let directories = (getenv("PATH").map { String(cString: $0) } ?? Self.defaultSearchPath).split(separator: ":")
-        let candidates = Self.names.flatMap { name in directories.map { "\($0)/\(name)" } }
+        let names = configured.map { [$0] } ?? Self.names
+        let candidates = names.flatMap { name in directories.map { "\($0)/\(name)" } }
         guard let found = candidates.first(where: { access($0, X_OK) == 0 }) else {
-            throw .runtimeMissing(searched: Self.names.map { "\($0) in PATH" })
+            throw .runtimeMissing(searched: names.map { "\($0) in PATH" })
         }
         path = found
     }

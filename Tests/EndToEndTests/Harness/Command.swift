@@ -26,7 +26,9 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
         }
         process.executableURL = URL(fileURLWithPath: program.hasPrefix("/") ? program : "/usr/bin/env")
         process.arguments = program.hasPrefix("/") ? Array(arguments.dropFirst()) : arguments
-        process.environment = ProcessInfo.processInfo.environment.merging(environment) { $1 }
+        // The machine's own node may have a configuration file.
+        let inherited = ProcessInfo.processInfo.environment.merging(["PEERBUILD_CONFIG": ""]) { $1 }
+        process.environment = inherited.merging(environment) { $1 }
         process.standardInput = FileHandle.nullDevice
         let outputHandle = try FileHandle(forWritingTo: URL(fileURLWithPath: outputFile))
         let errorHandle = try FileHandle(forWritingTo: URL(fileURLWithPath: errorFile))

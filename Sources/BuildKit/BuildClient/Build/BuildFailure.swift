@@ -1,6 +1,7 @@
 internal import ClientProtocol
 internal import Foundation
 package import GRPCCore
+internal import OCI
 internal import SwiftProtobuf
 
 /// Why a build failed, as the node told it.
@@ -94,7 +95,7 @@ extension BuildFailure.Source {
     /// The file's name and lines around the ranges; marked ones carry `>>>`.
     package var excerpt: String {
         guard let first = ranges.map(\.lowerBound).min(), let last = ranges.map(\.upperBound).max() else { return "" }
-        let lines = text.split(separator: "\n", omittingEmptySubsequences: false)
+        let lines = text.lines
         let from = max(1, first - Self.contextLines)
         let to = min(lines.count, last + Self.contextLines, from + Self.linesMax)
         guard from <= to else { return "" }

@@ -42,6 +42,9 @@ package struct BuildRequest: Sendable {
         package var attributes: [String: String]
         package var target: Target
 
+        /// The directory of the OCI layout that it writes; nil for other targets.
+        package var layoutDirectory: String? { if case .layout(let path) = target { path } else { nil } }
+
         package init(type: String, attributes: [String: String] = [:], target: Target = .none) {
             self.type = type
             self.attributes = attributes
@@ -56,6 +59,8 @@ package struct BuildRequest: Sendable {
         case standardOutput
         case file(String)
         case directory(String)
+        /// A directory that holds the image as an OCI layout (`tar=false`); at most one in a build.
+        case layout(String)
         /// `docker load` of the Docker engine on this machine.
         case dockerEngine
     }

@@ -2,6 +2,7 @@ internal import ClientProtocol
 internal import Foundation
 internal import GRPCCore
 internal import LLB
+internal import OCI
 internal import SwiftProtobuf
 
 /// Runs one build on a node in BuildKit's gateway flow, as `buildctl` and `buildx` do.
@@ -60,6 +61,7 @@ package struct BuildRun: Sendable {
                 endSession.finish()
                 await Self.drain(&group)
                 try publishLocalCaches(outcome)
+                try publishLayout(outcome)
                 return outcome
             } catch {
                 endSession.finish()
@@ -79,6 +81,20 @@ package struct BuildRun: Sendable {
             guard let manifest = own ?? response["cache.manifest"], !manifest.isEmpty else { continue }
             try LocalCacheDirectory(option.attributes, key: "dest")?
                 .publish(manifest, reset: ["true", "1"].contains(option.attributes["reset"]))
+        }
+    }
+
+    /// Writes the index of an image that was exported with `tar=false`, with one entry for each of its names.
+    private func publishLayout(_ outcome: Outcome) throws {
+        let response = outcome.exporterResponse
+        guard let directory = request.exporters.compactMap(\.layoutDirectory).first,
+            let descriptor = response["containerimage.descriptor"].flatMap({ Data(base64Encoded: $0) })
+        else { return }
+        let names = (response["image.name"] ?? "").split(separator: ",").map(String.init)
+        for name in names.isEmpty ? [nil] : names as [String?] {
+            let tag = name.flatMap { (try? Reference(parsing: $0))?.tag } ?? "latest"
+            try LocalCacheDirectory(["dest": directory, "tag": tag], key: "dest")?
+                .publish(String(decoding: descriptor, as: UTF8.self), imageName: name, reset: false)
         }
     }
 

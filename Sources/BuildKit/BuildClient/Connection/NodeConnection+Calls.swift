@@ -15,6 +15,13 @@ extension NodeConnection {
         try await call("status") { try await cluster.status(Peerbuild_V1_StatusRequest(), options: Self.options) }
     }
 
+    /// Runs the checks of `peerbuild doctor` on all members; fails if the node has not answered within `timeout`.
+    package func diagnose(timeout: Duration) async throws -> [Peerbuild_V1_Finding] {
+        var options = Self.options
+        options.timeout = timeout
+        return try await call("doctor") { [options] in try await cluster.diagnose(.init(), options: options).findings }
+    }
+
     /// The workers, as BuildKit's API lists them; a node that drains refuses.
     package func workers() async throws -> [(id: String, platforms: [String])] {
         try await call("debug workers") { try await control.listWorkers(.init(), options: Self.options).record }

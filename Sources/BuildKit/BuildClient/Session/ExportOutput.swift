@@ -64,9 +64,10 @@ final class DockerLoad: ExportOutput {
     private let process = Process()
     private let input = Pipe()
 
-    init() throws {
+    /// `context` is the Docker context of another engine.
+    init(context: String?) throws {
         process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
-        process.arguments = ["docker", "load", "--quiet"]
+        process.arguments = ["docker"] + (context.map { ["--context", $0] } ?? []) + ["load", "--quiet"]
         process.standardInput = input
         process.standardOutput = FileHandle.standardError
         try process.run()

@@ -42,7 +42,8 @@ struct ExportService: RegistrableRPCService {
         _ writer: RPCWriter<[UInt8]>
     ) async throws {
         switch exporter.target {
-        case .none: throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination here")
+        case .none, .layout:
+            throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination here")
         case .directory(let path):
             try ExportError.makeDirectory(path)
             // Never by time and size: with SOURCE_DATE_EPOCH all files have one time.
@@ -51,9 +52,11 @@ struct ExportService: RegistrableRPCService {
                 ownership: .fixed(uid: getuid(), gid: getgid()))
             let packets = messages.map { try Fsutil_Types_Packet(serializedBytes: $0) }
             _ = try await receiver.run(packets: packets) { try await writer.write($0.serializedBytes()) }
-        case .file(let path): try await write(messages, to: ReplacedFile(path))
+        case .file(let path):
+            if let slash = path.lastIndex(of: "/") { try ExportError.makeDirectory(String(path[..<slash])) }
+            try await write(messages, to: ReplacedFile(path))
         case .standardOutput: try await write(messages, to: StandardOutput())
-        case .dockerEngine: try await write(messages, to: DockerLoad())
+        case .dockerEngine: try await write(messages, to: DockerLoad(context: exporter.attributes["context"]))
         }
     }
 

@@ -1,7 +1,7 @@
 internal import Foundation
 internal import OCI
 
-/// The directory of a `type=local` remote cache: an OCI layout with one manifest per tag.
+/// The directory of a `type=local` remote cache or of a `tar=false` output: an OCI layout with one manifest per tag.
 ///
 /// The node reads and writes its blobs through the session; the client keeps `index.json`, as buildx does.
 package struct LocalCacheDirectory: Sendable {
@@ -11,6 +11,7 @@ package struct LocalCacheDirectory: Sendable {
     }
 
     private static let tagKey = "org.opencontainers.image.ref.name"
+    private static let nameKey = "io.containerd.image.name"
 
     private let path: String
     private let tag: String
@@ -35,7 +36,7 @@ package struct LocalCacheDirectory: Sendable {
     /// Points the tag to the manifest that the node has written; `descriptor` is its JSON.
     ///
     /// With `reset`, blobs that no tag refers to are deleted.
-    func publish(_ descriptor: String, reset: Bool) throws {
+    func publish(_ descriptor: String, imageName: String? = nil, reset: Bool) throws {
         // buildx locks the same file, so concurrent exports keep each other's tags.
         let lock = open(path + "/index.json.lock", O_RDWR | O_CREAT | O_CLOEXEC, 0o644)
         guard lock >= 0 else {
@@ -51,8 +52,13 @@ package struct LocalCacheDirectory: Sendable {
         guard var entry = try JSONSerialization.jsonObject(with: Data(descriptor.utf8)) as? [String: Any] else {
             throw Failure(description: "the node sent no descriptor for the cache in \(path)")
         }
-        entry["annotations"] = (entry["annotations"] as? [String: String] ?? [:]).merging([Self.tagKey: tag]) { $1 }
-        let manifests = try entries().filter { Self.tag(of: $0) != tag } + [entry]
+        var annotations = entry["annotations"] as? [String: String] ?? [:]
+        (annotations[Self.tagKey], annotations[Self.nameKey]) = (tag, imageName)
+        entry["annotations"] = annotations
+        let others = try entries().filter {
+            Self.tag(of: $0) != tag || ($0["annotations"] as? [String: String])?[Self.nameKey] != imageName
+        }
+        let manifests = others + [entry]
         try write(["imageLayoutVersion": "1.0.0"], to: "oci-layout")
         try write(["schemaVersion": 2, "mediaType": MediaType.ociIndex, "manifests": manifests], to: "index.json")
         if reset { try deleteBlobs(except: manifests) }

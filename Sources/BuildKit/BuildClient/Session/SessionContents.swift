@@ -34,6 +34,7 @@ struct SessionContents {
         for option in request.cacheExports where option.type == "local" {
             if let destination = option.attributes["dest"] { writable["local:" + destination] = destination }
         }
+        writable["export"] = request.exporters.compactMap(\.layoutDirectory).first
         stores.merge(writable) { $1 }
         guard !stores.isEmpty else { return }
         let name = "/containerd.services.content.v1.Content/"

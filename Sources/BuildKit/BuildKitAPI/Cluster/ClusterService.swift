@@ -79,6 +79,19 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         return .init()
     }
 
+    func diagnose(
+        request: Peerbuild_V1_DiagnoseRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_DiagnoseResponse {
+        var response = Peerbuild_V1_DiagnoseResponse()
+        response.findings = await cluster.diagnose().map { finding in
+            .with {
+                ($0.node, $0.check, $0.status) = (finding.node, finding.check.rawValue, finding.status.rawValue)
+                ($0.message, $0.remedy) = (finding.message, finding.remedy)
+            }
+        }
+        return response
+    }
+
     func leave(
         request: Peerbuild_V1_LeaveRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_LeaveResponse {

@@ -74,6 +74,19 @@ package enum Peerbuild_V1_Cluster: Sendable {
                 type: .serverStreaming
             )
         }
+        /// Namespace for "Diagnose" metadata.
+        package enum Diagnose: Sendable {
+            /// Request type for "Diagnose".
+            package typealias Input = Peerbuild_V1_DiagnoseRequest
+            /// Response type for "Diagnose".
+            package typealias Output = Peerbuild_V1_DiagnoseResponse
+            /// Descriptor for "Diagnose".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Cluster"),
+                method: "Diagnose",
+                type: .unary
+            )
+        }
         /// Namespace for "Leave" metadata.
         package enum Leave: Sendable {
             /// Request type for "Leave".
@@ -132,6 +145,7 @@ package enum Peerbuild_V1_Cluster: Sendable {
             Explain.descriptor,
             Drain.descriptor,
             DrainFully.descriptor,
+            Diagnose.descriptor,
             Leave.descriptor,
             Keys.descriptor,
             DiskUsage.descriptor,
@@ -225,6 +239,24 @@ extension Peerbuild_V1_Cluster {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DrainFullyRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress>
+
+        /// Handle the "Diagnose" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every member check its machine and its connections to other members.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_DiagnoseRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_DiagnoseResponse` messages.
+        func diagnose(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DiagnoseRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DiagnoseResponse>
 
         /// Handle the "Leave" method.
         ///
@@ -367,6 +399,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DrainProgress>
 
+        /// Handle the "Diagnose" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every member check its machine and its connections to other members.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DiagnoseRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_DiagnoseResponse` message.
+        func diagnose(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_DiagnoseRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DiagnoseResponse>
+
         /// Handle the "Leave" method.
         ///
         /// - Parameters:
@@ -507,6 +557,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws
 
+        /// Handle the "Diagnose" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every member check its machine and its connections to other members.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_DiagnoseRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_DiagnoseResponse` to respond with.
+        func diagnose(
+            request: Peerbuild_V1_DiagnoseRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_DiagnoseResponse
+
         /// Handle the "Leave" method.
         ///
         /// - Parameters:
@@ -628,6 +696,17 @@ extension Peerbuild_V1_Cluster.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
+            forMethod: Peerbuild_V1_Cluster.Method.Diagnose.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DiagnoseRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DiagnoseResponse>(),
+            handler: { request, context in
+                try await self.diagnose(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Cluster.Method.Leave.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_LeaveRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_LeaveResponse>(),
@@ -719,6 +798,17 @@ extension Peerbuild_V1_Cluster.ServiceProtocol {
             context: context
         )
         return response
+    }
+
+    package func diagnose(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DiagnoseRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DiagnoseResponse> {
+        let response = try await self.diagnose(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
     }
 
     package func leave(
@@ -822,6 +912,19 @@ extension Peerbuild_V1_Cluster.SimpleServiceProtocol {
                 )
                 return [:]
             }
+        )
+    }
+
+    package func diagnose(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_DiagnoseRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DiagnoseResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_DiagnoseResponse>(
+            message: try await self.diagnose(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
         )
     }
 
@@ -977,6 +1080,29 @@ extension Peerbuild_V1_Cluster {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DrainProgress>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.StreamingClientResponse<Peerbuild_V1_DrainProgress>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Diagnose" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every member check its machine and its connections to other members.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DiagnoseRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_DiagnoseRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_DiagnoseResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func diagnose<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_DiagnoseRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DiagnoseRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DiagnoseResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiagnoseResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "Leave" method.
@@ -1203,6 +1329,40 @@ extension Peerbuild_V1_Cluster {
             try await self.client.serverStreaming(
                 request: request,
                 descriptor: Peerbuild_V1_Cluster.Method.DrainFully.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "Diagnose" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every member check its machine and its connections to other members.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DiagnoseRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_DiagnoseRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_DiagnoseResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func diagnose<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_DiagnoseRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DiagnoseRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DiagnoseResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiagnoseResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Cluster.Method.Diagnose.descriptor,
                 serializer: serializer,
                 deserializer: deserializer,
                 options: options,
@@ -1449,6 +1609,35 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
         )
     }
 
+    /// Call the "Diagnose" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Has every member check its machine and its connections to other members.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_DiagnoseRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func diagnose<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_DiagnoseRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiagnoseResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.diagnose(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DiagnoseRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DiagnoseResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
     /// Call the "Leave" method.
     ///
     /// - Parameters:
@@ -1677,6 +1866,39 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             metadata: metadata
         )
         return try await self.drainFully(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Diagnose" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Has every member check its machine and its connections to other members.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func diagnose<Result>(
+        _ message: Peerbuild_V1_DiagnoseRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiagnoseResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_DiagnoseRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.diagnose(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -21,7 +21,8 @@ package enum ExporterOptions {
         let known =
             switch type {
             case "image": image.union(push)
-            case "oci", "docker": image.union(["tar"])
+            // The client reads `context`.
+            case "oci", "docker": image.union(["tar", "context"])
             case "local": tree.union(["platform-split", "mode"])
             default: tree
             }

@@ -148,7 +148,10 @@ package actor ClusterShell: PeerDialer {
     }
 
     /// One datagram to one member, at best effort.
-    func sendDirect(_ record: [UInt8], to peer: PeerID) { handle(.sendDirect(record, to: peer)) }
+    package func sendDirect(_ record: [UInt8], to peer: PeerID) { handle(.sendDirect(record, to: peer)) }
+
+    /// The most bytes that `sendDirect` takes.
+    package var directBytesMax: Int { state.directBytesMax }
 
     /// The addresses of the seeds have changed.
     package func seedsResolved(_ addresses: [PeerAddress]) { handle(.seedsResolved(addresses)) }

@@ -153,7 +153,7 @@ package actor StallMonitor {
     // MARK: Echoes
 
     /// Whether full-size packets get to the peer and back in time.
-    private func echo(_ peer: PeerID) async -> Bool {
+    package func echo(_ peer: PeerID) async -> Bool {
         let passed = try? await withTimeLimit(Self.echoTimeout) { [cluster] in
             let stream = try await cluster.open(.echo, to: peer)
             defer { stream.reset() }

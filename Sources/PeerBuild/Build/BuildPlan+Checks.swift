@@ -1,0 +1,67 @@
+internal import BuildClient
+internal import DockerfileFrontend
+internal import Foundation
+internal import OCI
+
+/// What is refused before a node is asked.
+extension BuildPlan {
+    /// Refuses values that the node would refuse later, so that they count as wrong use.
+    func checkValues(_ options: BuildOptions) throws(BuildPlanError) {
+        func require(
+            _ flag: String, _ values: [String?], _ form: String, _ isValid: (String) -> Bool
+        ) throws(BuildPlanError) {
+            for case let value? in values where !value.isEmpty && !isValid(value) {
+                throw BuildPlanError(usage: "\(flag) \(value): must be \(form)")
+            }
+        }
+        guard !options.noCache || options.noCacheFilter.isEmpty else {
+            throw BuildPlanError(usage: "--no-cache and --no-cache-filter cannot be used together")
+        }
+        try require("--tag", options.tags, "an image name, such as example.com/app:1") {
+            (try? Reference(parsing: $0)) != nil
+        }
+        try require("--priority", [options.priority], "low, normal or high") { ["low", "normal", "high"].contains($0) }
+        try require("--max-parallelism", [options.maxParallelism], "1 or more") { Int($0) ?? 0 > 0 }
+        try require("--timeout", [options.timeout], "a time such as 90s, 30m or 1h30m") {
+            $0.wholeMatch(of: /([0-9]+[hms]?)+/) != nil
+        }
+        try require("--constraint", options.constraints, "KEY=VALUE or KEY!=VALUE") {
+            $0.split(separator: ",").allSatisfy { $0.contains("=") && !$0.hasPrefix("=") && !$0.hasPrefix("!=") }
+        }
+        try require("--allow", request.entitlements, "network.host, security.insecure or device[=NAME]") {
+            Entitlement(rawValue: $0) != nil || $0.hasPrefix("device=")
+        }
+        if let problem = DockerfileBuild.problem(in: request.attributes) { throw BuildPlanError(usage: problem) }
+    }
+
+    /// Whether the policy beside the Dockerfile applies; fails for all that `--policy` asks to evaluate.
+    static func usesDefaultPolicy(_ options: BuildOptions) throws(BuildPlanError) -> Bool {
+        var applies = true
+        for text in options.policies {
+            let fields = try CSVFields(text, flag: "--policy")
+            let known = ["reset", "disabled", "strict", "log-level"]
+            guard fields.fields.allSatisfy({ known.contains($0.key) }) else {
+                throw BuildPlanError(usage: "--policy \(text): \(policyAdvice)")
+            }
+            if ["reset", "disabled"].contains(where: { BuildxSyntax.boolean(fields[$0] ?? "") == true }) {
+                applies = false
+            }
+        }
+        return applies
+    }
+
+    /// Refuses to build a local Dockerfile that has a policy beside it.
+    func refuseLocalPolicy() throws(BuildPlanError) {
+        guard let directory = request.directories["dockerfile"], let name = request.attributes["filename"] else {
+            return
+        }
+        for name in [name] + (name == Self.defaultDockerfile ? ["dockerfile"] : []) {
+            let path = "\(directory)/\(name)"
+            guard [path, path + ".rego"].allSatisfy(FileManager.default.fileExists(atPath:)) else { continue }
+            throw BuildPlanError("\(path).rego: \(Self.policyAdvice), or skip the policy with --policy disabled=true")
+        }
+    }
+
+    private static let policyAdvice =
+        "`peerbuild build` cannot evaluate Rego policies; build with `docker buildx build` against the same node"
+}

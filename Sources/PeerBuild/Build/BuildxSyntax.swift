@@ -1,0 +1,62 @@
+/// Rewrites a command line in the syntax of Docker's tools (spf13/pflag) to one that swift-argument-parser reads the same way.
+///
+/// In that syntax a switch takes `=true` or `=false`, a value may be empty or begin with a dash, and the value of a
+/// one-letter option may follow it directly, as in `-tname`.
+enum BuildxSyntax {
+    /// The flags of `peerbuild build` that take no value.
+    static let switches: Set<String> = [
+        "no-cache", "pull", "push", "load", "quiet", "check", "debug", "detach", "compress", "squash", "rm", "force-rm",
+        "help", "help-hidden", "version",
+    ]
+    private static let letters: [Character: String] = [
+        "q": "quiet", "D": "debug", "d": "detach", "h": "help", "f": "file", "t": "tag", "o": "output", "m": "memory",
+        "c": "cpu-shares", "H": "addr",
+    ]
+
+    /// What cannot be read stays as it is, for the parser to report.
+    static func normalized(_ arguments: [String]) -> [String] {
+        var (rest, result) = (arguments[...], [String]())
+        while let argument = rest.popFirst() {
+            guard argument != "--" else { return result + [argument] + rest }
+            guard let flags = flags(in: argument) else {
+                result.append(argument)
+                continue
+            }
+            for (name, inline) in flags {
+                let flag = "--" + name
+                if switches.contains(name), let isOn = boolean(inline ?? "true") {
+                    // The last one counts.
+                    result.removeAll { $0 == flag }
+                    if isOn { result.append(flag) }
+                } else if let value = inline ?? rest.popFirst() {
+                    result += value.hasPrefix("-") || switches.contains(name) ? [flag + "=" + value] : [flag, value]
+                } else {
+                    result.append(flag)
+                }
+            }
+        }
+        return result
+    }
+
+    /// A Boolean as Go's `strconv.ParseBool` reads it.
+    static func boolean(_ text: String) -> Bool? {
+        ["1": true, "t": true, "true": true, "0": false, "f": false, "false": false][text.lowercased()]
+    }
+
+    /// The long names in one argument, with the value that is part of it; nil if it is no flag.
+    private static func flags(in argument: String) -> [(name: String, value: String?)]? {
+        if argument.hasPrefix("--") {
+            let parts = argument.dropFirst(2).split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
+            return [(String(parts[0]), parts.dropFirst().first.map(String.init))]
+        }
+        guard argument.hasPrefix("-"), argument != "-" else { return nil }
+        var (rest, flags) = (argument.dropFirst(), [(name: String, value: String?)]())
+        while let letter = rest.popFirst() {
+            guard let name = letters[letter] else { return nil }
+            if rest.hasPrefix("=") { return flags + [(name, String(rest.dropFirst()))] }
+            if !switches.contains(name), !rest.isEmpty { return flags + [(name, String(rest))] }
+            flags.append((name, nil))
+        }
+        return flags
+    }
+}

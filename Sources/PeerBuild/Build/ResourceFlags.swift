@@ -1,0 +1,44 @@
+internal import ArgumentParser
+
+/// `--resource`, and the older flags for single resources.
+struct ResourceFlags: ParsableArguments {
+    @Option(
+        name: .customLong("resource"),
+        help:
+            "Limit of each RUN step: memory, memory-swap, cpu-shares, cpu-period, cpu-quota, cpuset-cpus or cpuset-mems=VALUE."
+    )
+    var resources: [String] = []
+    @Option(name: [.customShort("m"), .long], help: "Short for --resource memory=SIZE, such as 2g.") var memory: String?
+    @Option(help: .hidden) var memorySwap: String?
+    @Option(name: [.customShort("c"), .long], help: .hidden) var cpuShares: String?
+    @Option(help: .hidden) var cpuPeriod: String?
+    @Option(help: .hidden) var cpuQuota: String?
+    @Option(help: .hidden) var cpusetCpus: String?
+    @Option(help: .hidden) var cpusetMems: String?
+
+    /// The limits as attributes of the Dockerfile frontend.
+    func attributes() throws(BuildPlanError) -> [String: String] {
+        let single = [
+            ("memory", memory), ("memory-swap", memorySwap), ("cpu-shares", cpuShares), ("cpu-period", cpuPeriod),
+            ("cpu-quota", cpuQuota), ("cpuset-cpus", cpusetCpus), ("cpuset-mems", cpusetMems),
+        ]
+        var attributes: [String: String] = [:]
+        for text in single.compactMap({ name, value in value.map { "\(name)=\($0)" } }) + resources {
+            let (name, value) = try BuildPlan.pair(text, flag: "--resource")
+            let parsed: String?
+            switch name {
+            case "memory-swap" where value == "-1": parsed = value
+            case "memory", "memory-swap": parsed = DockerSize(argument: value).map { "\($0.bytes)" }
+            case "cpu-shares", "cpu-period", "cpu-quota": parsed = Int64(value).map { "\(max(0, $0))" }
+            case "cpuset-cpus", "cpuset-mems": parsed = value
+            default:
+                throw BuildPlanError(
+                    usage: "--resource \(text): \(name) is none of \(single.map(\.0).joined(separator: ", "))")
+            }
+            guard let parsed else { throw BuildPlanError(usage: "--resource \(text): \(value) is no valid amount") }
+            let isNoLimit = parsed == "0" && !name.hasPrefix("cpuset")
+            attributes[name == "memory-swap" ? "memswap" : name.filter { $0 != "-" }] = isNoLimit ? nil : parsed
+        }
+        return attributes
+    }
+}

@@ -1,0 +1,28 @@
+internal import Foundation
+internal import Synchronization
+
+/// An `ssh-agent` for `--ssh ID=KEYFILE` that lasts as long as this process.
+enum SSHKeyAgent {
+    /// Each agent ends when the pipe to its command closes.
+    private static let pipes = Mutex<[Pipe]>([])
+
+    /// Starts an agent with the keys, and returns its socket in `directory`.
+    static func start(keys: [String], in directory: String) throws -> String {
+        let (process, input, output) = (Process(), Pipe(), Pipe())
+        let socket = directory + "/agent"
+        // Only standard input gets around ssh-add's refusal of files that others can read; buildx takes those.
+        let script = #"for key; do ssh-add -q - <"$key" || exit; done; echo ready; exec cat >/dev/null 2>&1"#
+        process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
+        process.arguments = ["ssh-agent", "-a", socket, "sh", "-c", script, "sh"] + keys
+        (process.standardInput, process.standardOutput, process.standardError) = (input, output, output)
+        try process.run()
+        let answer = String(decoding: try output.fileHandleForReading.readToEnd() ?? Data(), as: UTF8.self)
+        guard answer.hasSuffix("ready\n") else {
+            throw BuildPlanError(
+                "--ssh: cannot load \(keys.joined(separator: ", ")) (\(answer.trimmingCharacters(in: .newlines))); "
+                    + "name private keys, or the socket of an SSH agent")
+        }
+        pipes.withLock { $0.append(input) }
+        return socket
+    }
+}

@@ -1,0 +1,135 @@
+internal import ArgumentParser
+internal import BuildClient
+internal import BuildKitAPI
+internal import ClientProtocol
+internal import Foundation
+internal import Logging
+internal import PeerRuntime
+internal import Ports
+internal import Rootless
+
+/// `peerbuild doctor`.
+struct DoctorCommand: AsyncParsableCommand {
+    /// The node checks 64 members at a time, and gives each a minute at most.
+    private static let timeout = Duration.seconds(300)
+
+    static let configuration = CommandConfiguration(
+        commandName: "doctor", abstract: "Checks a machine and its cluster, and prints a remedy for each problem.",
+        discussion: """
+            If a node answers, every member of its cluster checks itself. Otherwise this machine is checked with the \
+            settings that `peerbuild node` would have. Exits with 1 if a check finds an error.
+            """)
+
+    @OptionGroup var node: NodeOptions
+    @Option(help: "Configuration file of a node that does not run yet.") var config: String?
+    @Option(help: "table or json.") var format = StatusCommand.Format.table
+
+    func run() async throws {
+        let environment = ProcessInfo.processInfo.environment
+        var findings = APITLS.diagnoseValidity(certificate: node.certificate, authority: node.authority)
+        do {
+            findings += try await diagnoseCluster(environment)
+        } catch let error as UnreachableError {
+            guard try !node.choice(environment: environment).isExplicit, !error.failures.contains(where: \.isDenied)
+            else { throw error }
+            findings += await diagnoseMachine(environment)
+        } catch let error as CallFailure {
+            findings.append(Finding(.error, .node, describing: error.description))
+        }
+        let report = DoctorReport(findings: findings)
+        Terminal.printResult(format == .json ? try report.json() : report.text())
+        if findings.contains(where: { $0.status == .error }) { throw ExitCode(ExitStatus.failed) }
+    }
+
+    /// Asks the node; without an address, that is the one of the default socket or of the configuration.
+    private func diagnoseCluster(_ environment: [String: String]) async throws -> [Finding] {
+        let choice = try node.choice(environment: environment)
+        var addresses = choice.addresses
+        if !choice.isExplicit {
+            let own = ((try? settings(environment))?.addresses ?? []).map(\.description)
+            let sockets = own.filter { $0.hasPrefix("unix:") }.compactMap { try? NodeAddress(parsing: $0) }
+            addresses =
+                config == nil ? addresses + sockets + (try NodeAddress.list(BuildkitdArguments.socket)) : sockets
+        }
+        let messages = try await NodeConnection.with(anyOf: addresses, tls: node.tls) {
+            try await $0.diagnose(timeout: Self.timeout)
+        }
+        return messages.map {
+            Finding(
+                Finding.Status(rawValue: $0.status) ?? .error, Finding.Check(rawValue: $0.check) ?? .node, $0.message,
+                remedy: $0.remedy
+            ).at($0.node)
+        }
+    }
+
+    private func settings(_ environment: [String: String]) throws -> NodeConfiguration {
+        try NodeCommand.parse(config.map { ["--config=" + $0] } ?? []).resolved(
+            environment: environment,
+            defaultFiles: ConfigurationFiles.existing(environment: environment, asBuildkitd: false), inherited: nil)
+    }
+
+    private func diagnoseMachine(_ environment: [String: String]) async -> [Finding] {
+        var check = Finding.Check.node
+        do {
+            try NamespaceEntry.enter()
+            Terminal.printError("peerbuild: no node answers; checking this machine with a temporary one")
+            check = .configuration
+            let configuration = try settings(environment)
+            check = .key
+            let parameters = try configuration.parameters()
+            let source = configuration.files.isEmpty ? "no file" : configuration.files.joined(separator: ", ")
+            let warnings = configuration.remarks.map {
+                Finding(.warning, .configuration, $0, remedy: "see docs/how-to/use-buildkitd-toml.md")
+            }
+            let silent = Logger(label: "doctor") { _ in SwiftLogNoOpLogHandler() }
+            return ([Finding(.ok, .configuration, "valid (\(source))")] + warnings).map { $0.at(configuration.name) }
+                + (await Node.diagnoseMachine(parameters, logger: silent))
+        } catch {
+            let texts = (error as? NodeConfigurationError)?.faults ?? ["\(error)"]
+            return texts.map { text in
+                var finding = Finding(.error, check, describing: text)
+                if finding.remedy.isEmpty { finding.remedy = "correct it, and run `peerbuild node --check-config`" }
+                return finding
+            }
+        }
+    }
+}
+
+/// What `doctor` prints; the field names of the JSON form are a contract.
+struct DoctorReport: Encodable {
+    let findings: [Finding]
+
+    /// One line.
+    func json() throws -> String {
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
+        return String(decoding: try encoder.encode(self), as: UTF8.self)
+    }
+
+    /// For each node the checks that passed in one line, then each problem with its remedy.
+    func text(columns: Int = Terminal.resultColumns) -> String {
+        var lines: [String] = []
+        func add(_ label: String, _ text: String) {
+            for (index, line) in ScreenText.wrapped(text, to: columns - 11).enumerated() {
+                lines.append("  " + (index == 0 ? label : "").padding(toLength: 9, withPad: " ", startingAt: 0) + line)
+            }
+        }
+        for (node, own) in Dictionary(grouping: findings, by: \.node).sorted(by: { $0.key < $1.key }) {
+            lines.append(node.isEmpty ? "this machine" : "node " + ScreenText.oneLine(node))
+            let problems = own.filter { $0.status != .ok }
+            let passed = Set(own.map(\.check)).subtracting(problems.map(\.check))
+            if !passed.isEmpty {
+                add("ok", Finding.Check.allCases.filter(passed.contains).map(\.rawValue).joined(separator: ", "))
+            }
+            for problem in problems {
+                add(problem.status.rawValue, "\(problem.check.rawValue): \(problem.message)")
+                if !problem.remedy.isEmpty { add("", "remedy: " + problem.remedy) }
+            }
+        }
+        let counts = [Finding.Status.error, .warning].map { status in
+            let count = findings.count { $0.status == status }
+            return "\(count) \(status.rawValue)\(count == 1 ? "" : "s")"
+        }
+        return (lines + ["", counts.joined(separator: ", ")]).joined(separator: "\n")
+    }
+}

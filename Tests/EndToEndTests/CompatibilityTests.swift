@@ -1,0 +1,97 @@
+internal import Foundation
+internal import Testing
+
+/// Configuration files and command lines that were written for buildkitd and buildx.
+extension EndToEnd {
+    @Suite struct Compatibility {
+        @Test func `a node reads the file in etc, and follows buildkitd's keys in it`() async throws {
+            try await withWorkspace { workspace in
+                try workspace.write(
+                    """
+                    [grpc]
+                    gid = 4242
+                    debugAddress = "127.0.0.1:6060"
+                    [worker.oci]
+                    binary = "crun"
+                    [registry."r.example"]
+                    mirrors = ["m.example"]
+                    [frontend."gateway.v0"]
+                    allowedRepositories = ["127.0.0.1:1/allowed"]
+                    """, to: "etc/peerbuild/peerbuild.toml")
+                let script = "mount -t overlay none -o lowerdir=\(workspace.path)/etc:/etc /etc && exec \"$@\""
+                let launcher = ["unshare", "--mount", "sh", "-c", script, "sh", "env", "-u", "PEERBUILD_CONFIG"]
+
+                let check = try await workspace.run(
+                    launcher + [try TestNode.binary(), "node", "--check-config", "--slots", "3"])
+                #expect(check.status == 0 && check.errors.contains(":3: grpc.debugAddress has no effect"), "\(check)")
+                for line in ["runtime = crun  # /etc/peerbuild/peerbuild.toml:5", "slots = 3  # --slots", "m.example"] {
+                    #expect(check.output.contains(line), "\(check.output)")
+                }
+
+                let node = try TestNode("a", in: workspace, keyFile: nil, launcher: launcher)
+                try await node.start()
+                try await eventually("the socket's group", state: { node.log }) {
+                    try await workspace.check(["stat", "-c", "%g", workspace.path + "/a.sock"]) == "4242\n"
+                }
+                let base = try await BaseImage.make(in: workspace)
+                try await node.mustBuild(try workspace.context("FROM base\nRUN true"), base: base)
+                for (name, isRefused) in [("other", true), ("allowed", false)] {
+                    let context = try workspace.context("# syntax=127.0.0.1:1/\(name)\nname: app")
+                    let build = try node.startBuild(context, base: base, ["--call", "outline"])
+                    // No registry listens there: only who is asked counts.
+                    try await eventually("the frontend image is refused or resolved", state: { build.errors }) {
+                        build.errors.contains(isRefused ? "not an allowed gateway source" : "resolve image config for")
+                    }
+                    build.send(SIGINT)
+                }
+            }
+        }
+
+        @Test func `the flags of buildx do what they do there`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let (node, base, out) = (cluster.nodes[0], cluster.base, workspace.path + "/out")
+                try await node.drain([node])
+
+                let context = try workspace.context(
+                    "ARG V=1\r\nFROM base AS app\r\nRUN --mount=type=ssh test -S $SSH_AUTH_SOCK")
+                try await workspace.check(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", workspace.path + "/id"])
+                for tag in ["one", "two"] {
+                    let outputs = [
+                        "-o", "type=oci,tar=false,dest=\(out)", "-o", "type=tar,dest=\(out)-\(tag)/new/a.tar",
+                    ]
+                    let flags = [
+                        "-tapp:\(tag)", "--push=false", "--progress=none", "--ssh", "default=\(workspace.path)/id",
+                    ]
+                    #expect(try await node.mustBuild(context, base: base, outputs + flags).errors == "")
+                    try await workspace.check(["tar", "-tf", "\(out)-\(tag)/new/a.tar"])
+                }
+                for tag in ["one", "two"] {
+                    try await workspace.check(["skopeo", "copy", "oci:\(out):\(tag)", "dir:\(out)-\(tag)/image"])
+                }
+                let targets = try await node.mustBuild(context, base: base, ["--call", "targets,format=json"]).output
+                #expect(targets.contains(#""name" : "app""#))
+
+                let broken = try workspace.context("FROM base\r\nRUN exit 3\r\nCMD last\r\n")
+                let excerpt = try await node.build(broken, base: base).errors
+                #expect(excerpt.contains("   2 | >>> RUN exit 3\n   3 |     CMD last\n"), "\(excerpt)")
+                #expect(try await node.build(broken, base: base, ["--check"]).status == 1)
+                try await node.mustBuild(broken, base: base, ["--call", "check,ignorestatus=true"])
+            }
+        }
+
+        @Test func `a build policy is never ignored silently`() async throws {
+            try await withWorkspace { workspace in
+                let node = try TestNode("a", in: workspace, keyFile: nil)
+                try await node.start()
+                let context = try workspace.context("FROM scratch\nCOPY . /", ["Dockerfile.rego": "package docker"])
+                let build = "\(try TestNode.binary()) build -H \(node.address)"
+                for command in ["\(build) \(context)", "tar -C \(context) -c . | \(build) -"] {
+                    let refused = try await workspace.run(["sh", "-c", command])
+                    #expect(refused.status == 1 && refused.errors.contains("docker buildx build"), "\(refused)")
+                    try await workspace.check(["sh", "-c", command + " --policy disabled=true"])
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+internal import ArgumentParser
+internal import DiskAccount
+internal import Foundation
+internal import Ports
+internal import Testing
+internal import Worker
+
+@testable internal import PeerBuild
+
+/// Files that buildkitd v0.32 accepts (`cmd/buildkitd/config`).
+@Suite struct BuildkitdFileTests {
+    private static func read(_ text: String) throws -> NodeConfiguration {
+        try ConfigurationFile.settings(in: text, path: "f").configuration(hostName: "h")
+    }
+
+    @Test(arguments: [
+        "root = ''\ntrace = false\nproxyNetwork = false\nprovenanceEnvDir = ''\ninsecure-entitlements = []",
+        "[log]\nlevel = ''\nformat = ''", "[grpc]\ndebugAddress = ''\n[grpc.tls]\nca = ''\ncert = ''\nkey = ''",
+        "[worker.oci]\nenabled = true\nsnapshotter = 'overlayfs'\nrootless = false\nbinary = ''\nselinux = false",
+        "[worker.oci]\nmax-parallelism = 0\napparmor-profile = ''\nnetworkMode = ''\nreservedSpace = 0\ngcpolicy = []",
+        "[worker.oci]\nmax-parallelism = -1", "[worker.containerd]\nenabled = false\nselinux = true",
+        "[frontend.'dockerfile.v0']\nenabled = true\n[frontend.'gateway.v0']\nenabled = true\nallowedRepositories = []",
+        "[cdi]\nspecDirs = []", "[cache.gha.verify]\nrequired = false", "[otel]\n[system]",
+    ])
+    func `values that mean the default change nothing and give no warning`(text: String) throws {
+        #expect(try Self.read(text) == Self.read(""))
+    }
+
+    @Test(arguments: [
+        "colour = 'red'", "[otel]\nsocketPath = '/s'", "[system]\nmaxRegistryConcurrency = 2\nplatformsCacheMaxAge = 1",
+        "[grpc]\ndebugAddress = ':6060'", "[worker.oci]\nsnapshotter = 'stargz'", "[worker.oci]\ncniPoolSize = 4",
+        "[worker.oci.stargzSnapshotter]\na = 1\nb = 2", "[worker.oci]\ndefaultCgroupParent = 'x'",
+        "[worker.containerd]\nenabled = true\nnamespace = 'x'\ngc = false", "[worker.oci]\nnewKey = 1",
+        "[cache.gha.sign]\ncommand = ['sign']", "insecure-entitlements = ['all']",
+        "[worker.oci]\nbridgeSubnet = '10.0.0.0/28'", "[[worker.oci.gcpolicy]]\nfilters = ['kind==regular']",
+    ])
+    func `an unsupported key gives one warning with its line, and changes nothing`(text: String) throws {
+        var read = try Self.read(text)
+        #expect(read.remarks.count == 1 && read.remarks[0].contains(#/^f:[12]: /#), "\(read.remarks)")
+        read.remarks = []
+        #expect(try read == Self.read(""))
+    }
+
+    @Test(arguments: [
+        "[worker.oci]\napparmor-profile = 'p'", "[worker.oci]\nSELinux = true", "[cache.gha.verify]\nrequired = true",
+        "[worker.oci]\nuserRemapUnsupported = 'u'",
+        "[worker.oci]\nenabled = false\n[worker.containerd]\nselinux = true",
+    ])
+    func `a protection that a node lacks is refused`(text: String) {
+        let error = #expect(throws: NodeConfigurationError.self) { try Self.read(text) }
+        #expect(error?.faults.count == 1 && error?.description.contains("weaken security") == true)
+    }
+
+    @Test func `an enforced proxy leaves steps without a network, whatever the flags allow`() throws {
+        let flags = NodeSettings(environment: [
+            "PEERBUILD_NETWORK_MODE": "host", "PEERBUILD_ALLOW_INSECURE_ENTITLEMENT": "network.host,device",
+        ])
+        let read = try flags.overriding(ConfigurationFile.settings(in: "proxyNetwork = true", path: "f"))
+            .configuration(hostName: "h")
+        #expect(read.networkMode == .none && read.entitlements == [.device] && read.remarks.count == 1)
+    }
+
+    @Test func `values are read as buildkitd reads them, and keys in any case`() throws {
+        let read = try Self.read(
+            """
+            Root = "state"
+            trace = true
+            [LOG]
+            level = "Warning"
+            [history]
+            maxage = "1h30m"
+            maxEntries = 100000
+            [worker.oci]
+            MaxUsedSpace = "1.5 T"
+            minFreeSpace = "120%"
+            gcKeepStorage = "2PB"
+            networkMode = "cni"
+            labels = { Root = "x" }
+            gcpolicy = [{ keepDuration = "0", maxUsedSpace = 5e9, reservedSpace = "" }]
+            """)
+        #expect(read.root == FileManager.default.currentDirectoryPath + "/state" && read.logLevel == .warn)
+        #expect(read.historySeconds == 5_400 && read.historyEntries == 4_000)
+        #expect(read.disk.maximum == .bytes(3 << 39) && read.disk.reserved == .bytes(2 << 50))
+        #expect(read.disk.minimumFree == .percent(100) && read.disk.policies?.first?.maximum == .bytes(5_000_000_000))
+        #expect(read.networkMode == .bridge && read.labels == ["Root": "x"] && read.remarks.count == 2)
+    }
+
+    @Test func `the containerd worker's settings apply if it is the only worker`() throws {
+        let read = try Self.read(
+            "[worker.oci]\nenabled = false\n[worker.containerd]\nenabled = true\nmax-parallelism = 3")
+        #expect(read.slots == 3 && read.remarks.isEmpty)
+    }
+
+    @Test func `an open TCP address is served with a warning, but not by a member of a cluster`() throws {
+        let text = "[grpc]\naddress = ['tcp://:1234']\n"
+        let read = try Self.read(text)
+        #expect(read.addresses == [.tcp(host: "0.0.0.0", port: 1234)] && read.remarks.count == 1)
+        #expect(throws: NodeConfigurationError.self) { try Self.read(text + "[cluster]\nkey-file = '/key'") }
+        #expect(throws: NodeConfigurationError.self) { try Self.read(text + "[http]\naddress = '0.0.0.0:80'") }
+    }
+
+    @Test func `frontend images are restricted by repository, whatever the tag`() throws {
+        let frontends = try Self.read("[frontend.'gateway.v0']\nallowedRepositories = ['a/b:1']").frontends
+        #expect(frontends.refusal(ofImage: "docker.io/a/b:2") == nil && frontends.refusal(ofImage: "a/bc") != nil)
+        #expect(try Self.read("[frontend.'gateway.v0']\nenabled = false").frontends.refusal(ofImage: "a/b") != nil)
+    }
+
+    @Test func `a file with CR LF line ends has the right lines in messages`() throws {
+        #expect(try Self.read("\r\n[worker.oci]\r\ncniPoolSize = 1\r\n").remarks.first?.hasPrefix("f:3: ") == true)
+    }
+}
