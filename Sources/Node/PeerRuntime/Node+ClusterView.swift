@@ -145,6 +145,8 @@ extension Node: ClusterView {
 
     package func report(ofBuild reference: String?) async -> BuildReport? { builds.report(of: reference) }
 
+    package func diagnose() async -> [Finding] { await server.doctor.diagnoseCluster() }
+
     package func leave() async {
         await peers.cluster.leave()
         finishLeaving()

@@ -12,7 +12,7 @@ extension PeerService {
         case .invalidations, .corruption: nil
         case .have, .claim, .offer, .execute, .export, .session, .content, .prefetch, .lease, .image, .digests, .gossip,
             .keys, .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts,
-            .times, .live, .echo:
+            .times, .live, .echo, .doctor:
             nil
         }
     }

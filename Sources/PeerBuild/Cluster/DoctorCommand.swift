@@ -83,7 +83,7 @@ struct DoctorCommand: AsyncParsableCommand {
             }
             let silent = Logger(label: "doctor") { _ in SwiftLogNoOpLogHandler() }
             return ([Finding(.ok, .configuration, "valid (\(source))")] + warnings).map { $0.at(configuration.name) }
-                + (await Node.diagnoseMachine(parameters, logger: silent))
+                + (await MachineDiagnosis.run(parameters, logger: silent))
         } catch {
             let texts = (error as? NodeConfigurationError)?.faults ?? ["\(error)"]
             return texts.map { text in

@@ -4,13 +4,12 @@ package import Logging
 package import Ports
 internal import Wire
 
-extension Node {
-    package func diagnose() async -> [Finding] { await server.doctor.diagnoseCluster() }
-
+/// `peerbuild doctor` without a running node.
+package enum MachineDiagnosis {
     /// Checks a machine on which no node runs, with a temporary node that does not join the cluster.
     ///
     /// That node keeps its state in a new directory on the file system of `settings.root`, and removes it.
-    package static func diagnoseMachine(_ settings: NodeParameters, logger: Logger) async -> [Finding] {
+    package static func run(_ settings: NodeParameters, logger: Logger) async -> [Finding] {
         let files = FileManager.default
         var parent = URL(fileURLWithPath: settings.root)
         while !files.fileExists(atPath: parent.path) { parent.deleteLastPathComponent() }
@@ -20,10 +19,10 @@ extension Node {
         // After a rotation, the current keys are there and not in the key file.
         try? files.createDirectory(atPath: trial.root, withIntermediateDirectories: false)
         try? files.copyItem(atPath: settings.root + "/keyring", toPath: trial.root + "/keyring")
-        return await diagnoseMachine(trial, root: settings.root, logger).map { $0.at(settings.name) }
+        return await run(trial, root: settings.root, logger).map { $0.at(settings.name) }
     }
 
-    private static func diagnoseMachine(_ trial: NodeParameters, root: String, _ logger: Logger) async -> [Finding] {
+    private static func run(_ trial: NodeParameters, root: String, _ logger: Logger) async -> [Finding] {
         do {
             let node = try await Node(trial, logger: logger)
             let findings = await node.server.doctor.diagnoseNode()
@@ -36,7 +35,7 @@ extension Node {
                 var other = trial
                 other.root += "/retry"
                 other.bind = PeerAddress(host: trial.bind.host, port: 0)
-                return [Finding(.error, .ports, describing: text)] + (await diagnoseMachine(other, root: root, logger))
+                return [Finding(.error, .ports, describing: text)] + (await run(other, root: root, logger))
             case NodeError.root: return [Finding(.error, .overlayfs, describing: text)]
             default: return [Finding(.error, .node, describing: text)]
             }
