@@ -8,6 +8,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 try workspace.write(
                     """
+                    provenanceEnvDir = "/no/such/directory"
                     [grpc]
                     gid = 4242
                     debugAddress = "127.0.0.1:6060"
@@ -23,8 +24,8 @@ extension EndToEnd {
 
                 let check = try await workspace.run(
                     launcher + [try TestNode.binary(), "node", "--check-config", "--slots", "3"])
-                #expect(check.status == 0 && check.errors.contains(":3: grpc.debugAddress has no effect"), "\(check)")
-                for line in ["runtime = crun  # /etc/peerbuild/peerbuild.toml:5", "slots = 3  # --slots", "m.example"] {
+                #expect(check.status == 0 && check.errors.contains(":4: grpc.debugAddress has no effect"), "\(check)")
+                for line in ["runtime = crun  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example"] {
                     #expect(check.output.contains(line), "\(check.output)")
                 }
 
@@ -37,12 +38,10 @@ extension EndToEnd {
                 try await node.mustBuild(try workspace.context("FROM base\nRUN true"), base: base)
                 for (name, isRefused) in [("other", true), ("allowed", false)] {
                     let context = try workspace.context("# syntax=127.0.0.1:1/\(name)\nname: app")
-                    let build = try node.startBuild(context, base: base, ["--call", "outline"])
                     // No registry listens there: only who is asked counts.
-                    try await eventually("the frontend image is refused or resolved", state: { build.errors }) {
-                        build.errors.contains(isRefused ? "not an allowed gateway source" : "resolve image config for")
-                    }
-                    build.send(SIGINT)
+                    let errors = try await node.build(context, base: base, ["--call", "outline"]).errors
+                    let expected = isRefused ? "not an allowed gateway source" : "127.0.0.1:1/allowed:latest"
+                    #expect(errors.contains(expected), "\(errors)")
                 }
             }
         }

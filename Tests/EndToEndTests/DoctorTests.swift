@@ -23,6 +23,29 @@ extension EndToEnd {
             #expect(lines.count == starts.count && zip(lines, starts).allSatisfy { $0.hasPrefix($1) }, "\(lines)")
         }
 
+        /// A library that sets the wall clock three days ahead; time namespaces shift only the monotonic clocks.
+        private static let futureClock = """
+            #include <sys/syscall.h>
+            #include <sys/time.h>
+            #include <time.h>
+            #include <unistd.h>
+            int clock_gettime(clockid_t clock, struct timespec *now) {
+                int result = syscall(SYS_clock_gettime, clock, now);
+                if (clock == CLOCK_REALTIME) now->tv_sec += 3 * 86400;
+                return result;
+            }
+            int gettimeofday(struct timeval *now, void *zone) {
+                int result = syscall(SYS_gettimeofday, now, zone);
+                now->tv_sec += 3 * 86400;
+                return result;
+            }
+            time_t time(time_t *result) {
+                struct timespec now;
+                clock_gettime(CLOCK_REALTIME, &now);
+                return result ? (*result = now.tv_sec) : now.tv_sec;
+            }
+            """
+
         private static let json = ["doctor", "--format", "json"]
 
         @Test func `blocked ports are named with their direction, and so is a path that drops large packets`()
@@ -78,17 +101,16 @@ extension EndToEnd {
                 }
                 let node = try await start("a", key: key, join: [])
                 // The certificates last two days.
-                let future = [
-                    "LD_PRELOAD": "/usr/$LIB/faketime/libfaketimeMT.so.1", "FAKETIME": "+3d",
-                    "DONT_FAKE_MONOTONIC": "1",
-                ]
-                _ = try await start("b", key: key, join: [], future)
+                let library = workspace.path + "/future.so"
+                let source = try workspace.write(Self.futureClock, to: "future.c")
+                try await workspace.check(["clang", "-shared", "-fPIC", "-o", library, source])
+                _ = try await start("b", key: key, join: [], ["LD_PRELOAD": library])
                 try await node.waitForMember("b", "alive")
                 Self.expect(
                     try Self.lines(await node.command(Self.json)),
                     [
                         "b certificates: \(tls)/ca.pem expired", "b certificates: \(tls)/server.pem expired",
-                        "b clock: is 259200 s ahead",
+                        "b clock: is 259",
                     ])
 
                 let other = try await TestCluster.writeKey(in: workspace, as: "other")

@@ -130,17 +130,16 @@ internal import Testing
         // `  -f, --file string   Name of…`; a switch has no type.
         let flags = help.matches(of: #/\n +(?:(-\w), )?(--[a-z-]+)( \w+)?  /#).filter { $0.2 != "--help" }
         #expect(flags.count > 30)
+        // One command line for each way to write a flag.
+        var lines = [[String]](repeating: [], count: 4)
         for flag in flags {
-            let (long, value) = (String(flag.2), flag.2 == "--progress" ? "none" : "1")
-            var forms =
-                flag.3 == nil ? [[long], [long + "=true"], [long + "=false"]] : [[long, value], ["\(long)=\(value)"]]
-            if let short = flag.1.map(String.init) {
-                forms += flag.3 == nil ? [[short]] : [[short, value], [short + value]]
-            }
-            for form in forms {
-                let command = try? BuildCommand.parse(BuildxSyntax.normalized(form + ["context"]))
-                #expect(command?.options.context == "context", "\(form)")
-            }
+            let (long, short, value) = (String(flag.2), String(flag.1 ?? flag.2), flag.2 == "--progress" ? "none" : "1")
+            let switches = [[long], [long + "=true"], [short + "=false"], [short]]
+            let options = [[long, value], ["\(long)=\(value)"], [short, value], flag.1 == nil ? [] : [short + value]]
+            for (index, form) in (flag.3 == nil ? switches : options).enumerated() { lines[index] += form }
+        }
+        for line in lines {
+            #expect(try BuildCommand.parse(BuildxSyntax.normalized(line + ["context"])).options.context == "context")
         }
     }
 

@@ -131,10 +131,12 @@ package struct BuildRun: Sendable {
             var exported: [String: String]?
             var metadata: [String: [UInt8]] = [:]
             var frontendError: (any Error)?
-            while exported == nil {
+            // The answer to a request such as `--check` is in the frontend's part, which may be the later one.
+            var awaitsAnswer = request.attributes["requestid"] != nil
+            while exported == nil || awaitsAnswer {
                 switch try await group.next() {
                 case .exported(let response): exported = response
-                case .frontend(.success(let result)): metadata = result
+                case .frontend(.success(let result)): (metadata, awaitsAnswer) = (result, false)
                 case .frontend(.failure(let error)): frontendError = error
                 case nil: throw frontendError ?? CancellationError()
                 }
@@ -212,9 +214,8 @@ package struct BuildRun: Sendable {
         }
         do {
             _ = try await connection.bridge.return(returned, metadata: metadata, options: NodeConnection.options)
-        } catch let error as RPCError {
-            // The build is over already; Control.Solve says why.
-            return .failure(error)
+        } catch is RPCError {
+            // The build is over already; Control.Solve says how it ended.
         }
         return outcome
     }

@@ -3,12 +3,12 @@ package import Provenance
 
 /// Reads what a node's operator adds to provenance, as buildkitd does from `provenance.d`.
 package enum OperatorFieldFiles {
-    /// Merges all files `*.json` of a directory in the order of their names; none without a directory.
+    /// Merges all files `*.json` of a directory in the order of their names; none if it does not exist.
     ///
     /// - Throws: `ProvenanceError.fields` with the file that cannot be used.
     package static func read(_ directory: String?) throws -> OperatorFields {
         var fields = OperatorFields()
-        guard let directory else { return fields }
+        guard let directory, FileManager.default.fileExists(atPath: directory) else { return fields }
         let names: [String]
         do { names = try FileManager.default.contentsOfDirectory(atPath: directory) } catch {
             throw ProvenanceError.fields(directory, "it is no directory that can be read")
