@@ -60,7 +60,8 @@ import Testing
     @Test func `a directory's JSON files give fields in the order of their names`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-fields-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: directory) }
-        #expect(throws: ProvenanceError.self) { try OperatorFieldFiles.read(directory) }
+        #expect(try OperatorFieldFiles.read(directory) == OperatorFields())
+        #expect(throws: ProvenanceError.self) { try OperatorFieldFiles.read("/dev/null") }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         for (name, text) in [
             ("b.json", #"{"site": "b"}"#), ("a.json", #"{"site": "a", "x": 1}"#), ("c.txt", "no JSON"),
