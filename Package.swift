@@ -222,9 +222,9 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount", "ImageComparison", "OCI",
-                "HTTP", "HTTPServing", "LivePage", "PeerRuntime", "Ports", "Telemetry", "TraceExport", "Watching",
-                "Provenance", "Registry", "Rootless", "Sodium", "TOMLKit", "Worker", "Admission",
+                "Admission", "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount",
+                "DockerfileFrontend", "HTTP", "HTTPServing", "ImageComparison", "LivePage", "OCI", "PeerRuntime", "Ports",
+                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Watching", "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ],
@@ -323,8 +323,8 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Provenance",
-                "HTTP", "Registry", "Worker",
+                "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Ports",
+                "HTTP", "Provenance", "Registry", "Worker",
                 protobuf, .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ]),
         tests(

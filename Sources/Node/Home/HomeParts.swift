@@ -5,6 +5,7 @@ package import Images
 package import Logging
 package import OCI
 package import Peers
+package import Ports
 package import Provenance
 internal import Registry
 internal import Snapshots
@@ -49,6 +50,7 @@ package struct HomeParts: Sendable {
 
     /// What the node's operator adds to the provenance of builds.
     let provenanceFields: OperatorFields
+    let frontends: FrontendRestrictions
 
     /// Makes the directories of downloads and contexts below the root, if they are not there.
     ///
@@ -57,6 +59,7 @@ package struct HomeParts: Sendable {
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: Jobs, platforms: [Platform],
         givesSecrets: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: OperatorFields,
+        frontends: FrontendRestrictions,
         logger: Logger
     ) throws {
         dialer = cluster
@@ -67,6 +70,7 @@ package struct HomeParts: Sendable {
         self.platforms = platforms
         self.givesSecrets = givesSecrets
         self.provenanceFields = provenanceFields
+        self.frontends = frontends
         self.logger = logger
         self.jobs = jobs
         (steps, disk) = (executing.executor.steps, executing.disk)

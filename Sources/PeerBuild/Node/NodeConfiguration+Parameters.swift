@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Foundation
 internal import OCI
 internal import PeerRuntime
+internal import Ports
 internal import Registry
 internal import Sodium
 
@@ -57,6 +58,8 @@ extension NodeConfiguration {
         parameters.httpLimits = httpLimits
         parameters.dns = dns
         parameters.entitlements = Set(entitlements.map(\.rawValue))
+        parameters.frontends = frontends
+        parameters.checkCertificates = { [tls = apiTLS] in tls?.diagnose() ?? [] }
         parameters.runtimePath = runtime
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges

@@ -1,4 +1,5 @@
 internal import Glibc
+internal import OCI
 
 /// `/etc/resolv.conf`, as far as steps need it changed (resolv.conf(5)).
 package struct ResolverFile {
@@ -10,7 +11,7 @@ package struct ResolverFile {
 
     static var ofTheMachine: ResolverFile { ResolverFile(MachineNetwork.read(path) ?? "") }
 
-    package var nameServers: [String] { text.split(separator: "\n").compactMap(Self.nameServer) }
+    package var nameServers: [String] { text.lines.compactMap(Self.nameServer) }
 
     /// The file with the name servers, search domains and options of `settings` in place of its own.
     package func overridden(by settings: DNSSettings) -> ResolverFile {
@@ -29,7 +30,7 @@ package struct ResolverFile {
 
     /// The file with another address for each server that only this machine reaches; nil leaves a server out.
     package func replacingLocalServers(_ replace: (String) throws -> String?) rethrows -> String {
-        try text.split(separator: "\n", omittingEmptySubsequences: false).compactMap { line in
+        try text.lines.compactMap { line in
             guard let server = Self.nameServer(line), Self.isLocal(server) else { return String(line) }
             return try replace(server).map { "nameserver \($0)" }
         }.joined(separator: "\n")

@@ -2,6 +2,7 @@ internal import ClientProtocol
 internal import Foundation
 internal import GRPCCore
 internal import LLB
+internal import OCI
 internal import SwiftProtobuf
 
 /// Runs one build on a node in BuildKit's gateway flow, as `buildctl` and `buildx` do.
@@ -60,6 +61,7 @@ package struct BuildRun: Sendable {
                 endSession.finish()
                 await Self.drain(&group)
                 try publishLocalCaches(outcome)
+                try publishLayout(outcome)
                 return outcome
             } catch {
                 endSession.finish()
@@ -79,6 +81,20 @@ package struct BuildRun: Sendable {
             guard let manifest = own ?? response["cache.manifest"], !manifest.isEmpty else { continue }
             try LocalCacheDirectory(option.attributes, key: "dest")?
                 .publish(manifest, reset: ["true", "1"].contains(option.attributes["reset"]))
+        }
+    }
+
+    /// Writes the index of an image that was exported with `tar=false`, with one entry for each of its names.
+    private func publishLayout(_ outcome: Outcome) throws {
+        let response = outcome.exporterResponse
+        guard let directory = request.exporters.compactMap(\.layoutDirectory).first,
+            let descriptor = response["containerimage.descriptor"].flatMap({ Data(base64Encoded: $0) })
+        else { return }
+        let names = (response["image.name"] ?? "").split(separator: ",").map(String.init)
+        for name in names.isEmpty ? [nil] : names as [String?] {
+            let tag = name.flatMap { (try? Reference(parsing: $0))?.tag } ?? "latest"
+            try LocalCacheDirectory(["dest": directory, "tag": tag], key: "dest")?
+                .publish(String(decoding: descriptor, as: UTF8.self), imageName: name, reset: false)
         }
     }
 
@@ -115,10 +131,12 @@ package struct BuildRun: Sendable {
             var exported: [String: String]?
             var metadata: [String: [UInt8]] = [:]
             var frontendError: (any Error)?
-            while exported == nil {
+            // The answer to a request such as `--check` is in the frontend's part, which may be the later one.
+            var awaitsAnswer = request.attributes["requestid"] != nil
+            while exported == nil || awaitsAnswer {
                 switch try await group.next() {
                 case .exported(let response): exported = response
-                case .frontend(.success(let result)): metadata = result
+                case .frontend(.success(let result)): (metadata, awaitsAnswer) = (result, false)
                 case .frontend(.failure(let error)): frontendError = error
                 case nil: throw frontendError ?? CancellationError()
                 }
@@ -196,9 +214,8 @@ package struct BuildRun: Sendable {
         }
         do {
             _ = try await connection.bridge.return(returned, metadata: metadata, options: NodeConnection.options)
-        } catch let error as RPCError {
-            // The build is over already; Control.Solve says why.
-            return .failure(error)
+        } catch is RPCError {
+            // The build is over already; Control.Solve says how it ended.
         }
         return outcome
     }
