@@ -145,6 +145,36 @@ extension EndToEnd {
             }
         }
 
+        @Test func `with a masked proc, steps run without a process sandbox and leave no processes behind`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let base = try await BaseImage.make(in: workspace)
+                // As in a Kubernetes pod with fsGroup and without privileges.
+                let setUp = """
+                    mount --bind -o ro /proc/sys /proc/sys; rm /dev/net/tun
+                    install -d -o 4711 -g 4711 -m 2775 \(workspace.path)/volume
+                    """
+                let launcher = try await OrdinaryUser(in: workspace, setUp: setUp).launcher
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, root: workspace.path + "/volume/root", launcher: launcher,
+                    more: ["--no-process-sandbox"])
+                try await node.start()
+                let context = try workspace.context(
+                    """
+                    FROM base
+                    COPY Dockerfile /copied/
+                    RUN mkdir /made; setsid sh -c 'sleep 4712 & touch /started; wait' & \
+                        until [ -e /started ]; do sleep 0.01; done
+                    RUN test -d /proc/$$/fd && ! cat /proc/\(node.process?.pid ?? 0)/environ \
+                        && echo "left=$(ps | grep -c 'sleep 471[2]')" modes=$(stat -c %a /copied /made)
+                    """)
+                let progress = try await node.mustBuild(context, base: base).errors
+                #expect(progress.contains("left=0 modes=755 755"), "\(progress)")
+                #expect(try await node.stop() == 0)
+            }
+        }
+
         @Test func `a user learns what the machine lacks, and what to do`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)

@@ -29,8 +29,8 @@ internal import Testing
         expected.labels = ["a": "b"]
         expected.disk.collects = false
         (expected.disk.reserved, expected.disk.maximum) = (.bytes(10_000_000), .bytes(30_000_000))
-        expected.remarks = ["--oci-worker-no-process-sandbox", "--oci-worker-snapshotter"]
-            .map { $0 + " has no effect in PeerBuild" }
+        expected.sharesPIDNamespace = true
+        expected.remarks = ["--oci-worker-snapshotter has no effect in PeerBuild"]
         #expect(read == expected)
         #expect(read.root == BuildkitdArguments.root)
     }

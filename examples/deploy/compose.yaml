@@ -1,7 +1,4 @@
-# Three nodes on one machine:
-#   (umask 077; docker run --rm "$PEERBUILD_IMAGE" keygen >key)
-#   docker compose up --wait
-#   docker buildx create --use --driver remote docker-container://peerbuild-a-1
+# Three nodes on one machine. See docs/how-to/docker.md.
 name: peerbuild
 
 x-node: &node

@@ -1,5 +1,5 @@
-# The image of PeerBuild. scripts/package puts Debian's files and the package beside this file; ./build builds it.
-FROM scratch
+# The images of PeerBuild. scripts/package puts Debian's files and the package beside this file; ./build builds them.
+FROM scratch AS base
 ADD debian.tar /
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 RUN --network=none --mount=source=peerbuild.deb,target=/tmp/peerbuild.deb \
@@ -7,7 +7,24 @@ RUN --network=none --mount=source=peerbuild.deb,target=/tmp/peerbuild.deb \
     && ln -s peerbuild /usr/bin/buildkitd && ln -s peerbuild /usr/bin/buildctl
 COPY --chmod=755 entrypoint /usr/bin/peerbuild-entrypoint
 LABEL org.opencontainers.image.title=PeerBuild org.opencontainers.image.licenses=Apache-2.0
-# A node's root cannot lie on the container's own overlay.
-VOLUME /var/lib/peerbuild /var/lib/buildkit
 EXPOSE 7946/tcp 7946/udp
 ENTRYPOINT ["/usr/bin/peerbuild-entrypoint"]
+
+FROM base AS rootless
+# A set-uid newuidmap would need CAP_SYS_ADMIN; with a file capability it does not. No other program may make the user root.
+# buildx mounts its volume at /home/user/.local/share/buildkit.
+RUN --network=none useradd --uid 1000 --no-log-init user \
+    && echo user:100000:65536 | tee /etc/subuid >/etc/subgid \
+    && find / -xdev -type f -perm /6000 -exec chmod ug-s {} + \
+    && setcap cap_setuid=ep /usr/bin/newuidmap cap_setgid=ep /usr/bin/newgidmap \
+    && mkdir -p /home/user/.local/share/buildkit /var/lib/peerbuild /run/peerbuild /run/buildkit \
+    && chown -R user:user /home/user /var/lib/peerbuild /run/peerbuild /run/buildkit \
+    && ln -s /home/user/.local/share/buildkit /var/lib/buildkit
+# These give the node the same directory and socket as in the other image.
+ENV HOME=/home/user XDG_DATA_HOME=/var/lib XDG_RUNTIME_DIR=/run
+USER 1000:1000
+VOLUME /var/lib/peerbuild /home/user/.local/share/buildkit
+
+FROM base
+# A node's root cannot lie on the container's own overlay.
+VOLUME /var/lib/peerbuild /var/lib/buildkit

@@ -101,6 +101,10 @@ package final class Node: Sendable {
             network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
                 logger.warning("\($0)")
             }, devices: settings.devices)
+        configuration.sharesPIDNamespace = settings.sharesPIDNamespace && StepExecutor.isRootless
+        if settings.sharesPIDNamespace, !StepExecutor.isRootless {
+            logger.warning("--no-process-sandbox has no effect on a node that runs as root")
+        }
         configuration.limits = settings.stepLimits
         configuration.warn = { logger.warning("\($0)") }
         return try StepExecutor(configuration: configuration, snapshots: stores.snapshots)

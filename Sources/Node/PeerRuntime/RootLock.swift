@@ -12,6 +12,11 @@ final class RootLock: Sendable {
         } catch {
             throw NodeError.root(root, "it cannot be made: \(error.localizedDescription)")
         }
+        // New directories, those of layers too, would inherit a set-group-ID bit, as Kubernetes' fsGroup sets it.
+        var status = stat()
+        if stat(root, &status) == 0, status.st_mode & S_ISGID != 0, chmod(root, status.st_mode & 0o1777) != 0 {
+            throw NodeError.root(root, "its set-group-ID bit cannot be removed; use a subdirectory of it")
+        }
         let path = root + "/lock"
         do throws(SystemError) { file = try FileDescriptor.open(path, O_RDWR | O_CREAT, mode: 0o600) } catch {
             throw NodeError.root(root, "\(error)")

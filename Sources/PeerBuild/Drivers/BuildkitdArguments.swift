@@ -14,12 +14,12 @@ struct BuildkitdArguments {
     /// Keys that restrict builds are not among them.
     static let idleKeys: Set<String> = [
         "trace", "otel", "system", "dns", "grpc.debugAddress", "worker.containerd", "worker.oci.enabled",
-        "worker.oci.snapshotter", "worker.oci.rootless", "worker.oci.noProcessSandbox", "worker.oci.cniPoolSize",
+        "worker.oci.snapshotter", "worker.oci.rootless", "worker.oci.cniPoolSize",
         "worker.oci.bridgeName",
     ]
     /// Flags of that kind: those without a value, and those with one.
     private static let idleSwitches: Set<String> = [
-        "rootless", "oci-worker-rootless", "oci-worker-no-process-sandbox", "save-cache-debug",
+        "rootless", "oci-worker-rootless", "save-cache-debug",
     ]
     private static let idleOptions: Set<String> = [
         "debugaddr", "group", "otel-socket-path", "oci-worker-snapshotter", "oci-cni-pool-size",
@@ -65,14 +65,15 @@ struct BuildkitdArguments {
 
     /// False if buildkitd has no such flag without a value.
     private mutating func readSwitch(_ name: String, _ text: String?) -> Bool {
-        guard Self.idleSwitches.contains(name) || ["debug", "trace", "oci-worker-gc", "cdi-disabled"].contains(name)
-        else { return false }
+        let known = ["debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled"]
+        guard Self.idleSwitches.contains(name) || known.contains(name) else { return false }
         guard let isOn = Self.truth(text ?? "true") else {
             faults.append("--\(name): \"\(text ?? "")\" must be true or false")
             return true
         }
         switch name {
         case "oci-worker-gc": settings.set(.collects, ["\(isOn)"], origin: "--\(name)")
+        case "oci-worker-no-process-sandbox": settings.set(.noProcessSandbox, ["\(isOn)"], origin: "--\(name)")
         case _ where !isOn: break
         case "debug", "trace": settings.set(.logLevel, [name], origin: "--\(name)")
         case "cdi-disabled":

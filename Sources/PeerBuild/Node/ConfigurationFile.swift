@@ -108,7 +108,7 @@ struct ConfigurationFile {
                     "minFreeSpace": .cacheFreeMin,
                     "platforms": .platform, "labels": .label, "max-parallelism": .slots, "binary": .runtime,
                     "maxUsedSpace": .cacheMax, "no-new-privileges": .noNewPrivileges,
-                    "networkMode": .networkMode, "bridgeSubnet": .networkRange,
+                    "networkMode": .networkMode, "bridgeSubnet": .networkRange, "noProcessSandbox": .noProcessSandbox,
                 ], elsewhere: ["gcpolicy"])
         }
     }

@@ -61,6 +61,8 @@ struct NodeCommand: AsyncParsableCommand {
     @Option(help: "OCI runtime; crun or runc in PATH by default.") var runtime: String?
     @Flag(help: "Keeps set-uid programs in steps, such as sudo, from gaining privileges.")
     var noNewPrivileges = false
+    @Flag(help: "Runs steps in the PID namespace of a rootless node, for containers without privileges.")
+    var noProcessSandbox = false
     @Option(help: "Id of a cache mount that stays on this node, or * for all; may be repeated.")
     var localCacheMount: [String] = []
     @Option(help: "Network of steps: auto, bridge, host or none.") var networkMode: String?
@@ -120,6 +122,7 @@ struct NodeCommand: AsyncParsableCommand {
             (.stepTimeout, stepTimeout),
             (.packetLimit, packetLimit), (.insecure, insecure ? "true" : nil),
             (.noNewPrivileges, noNewPrivileges ? "true" : nil), (.mdns, mdns ? "true" : nil),
+            (.noProcessSandbox, noProcessSandbox ? "true" : nil),
             (.networkMode, networkMode), (.networkRange, networkRange), (.spareSlots, spareSlots),
         ]
         for (key, text) in single { settings.set(key, text.map { [$0] } ?? [], origin: "--\(key.rawValue)") }

@@ -5,6 +5,7 @@ internal import OCI
 internal import PeerRuntime
 internal import Registry
 internal import Sodium
+internal import Worker
 
 extension NodeConfiguration {
     private static func keys(in file: String) throws -> ClusterKeyRing {
@@ -57,7 +58,10 @@ extension NodeConfiguration {
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges
         parameters.keepLocal(cacheMounts: localCacheMounts)
-        parameters.networkMode = networkMode
+        parameters.sharesPIDNamespace = sharesPIDNamespace
+        // As in BuildKit: the containers that need this flag have no /dev/net/tun either.
+        let usesHostNetwork = networkMode == .automatic && sharesPIDNamespace && StepExecutor.isRootless
+        parameters.networkMode = usesHostNetwork ? .host : networkMode
         parameters.networkRange = networkRange
         parameters.devices = devices
         parameters.disk = disk

@@ -95,6 +95,7 @@ struct NodeConfiguration: Sendable, Hashable {
     var provenanceDirectory: String?
     /// Whether set-uid programs in steps are kept from gaining privileges.
     var forbidsNewPrivileges = false
+    var sharesPIDNamespace = false
     /// Ids of cache mounts that stay on this node; `*` at the end of one stands for any rest.
     var localCacheMounts: [String] = []
     /// Which network steps get that ask for none in particular.

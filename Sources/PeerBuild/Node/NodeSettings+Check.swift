@@ -51,6 +51,7 @@ extension NodeSettings {
             result.runtime = text(.runtime)
             result.provenanceDirectory = text(.provenanceDirectory)
             result.forbidsNewPrivileges = flag(.noNewPrivileges)
+            result.sharesPIDNamespace = flag(.noProcessSandbox)
             result.usesMulticastDNS = flag(.mdns)
             if settings.values[.copiesContexts] != nil { result.copiesContexts = flag(.copiesContexts) }
             readNetwork(&result)

@@ -29,6 +29,7 @@ struct NodeSettings: Sendable {
         case copiedCostMin = "min-copies-cost"
         case drainLimit = "drain-timeout"
         case noNewPrivileges = "no-new-privileges"
+        case noProcessSandbox = "no-process-sandbox"
         case localCacheMount = "local-cache-mount"
         case networkMode = "network-mode"
         case networkRange = "network-range"

@@ -10,6 +10,17 @@ extension StepExecutor {
         "msgqueue", "nice", "rtprio", "rttime",
     ]
 
+    /// Whether this process runs in a user namespace instead of as the machine's root.
+    package static var isRootless: Bool { UserNamespace.current != nil }
+
+    /// The remedy for a rootless node in a container that masks paths of `/proc`; empty for other nodes.
+    var maskedProcRemedy: String {
+        guard Self.isRootless, !configuration.sharesPIDNamespace,
+            FileDescriptor.text(at: "/proc/self/mountinfo")?.split(separator: " ").contains("/proc/sys") == true
+        else { return "" }
+        return "; the container masks paths of /proc: unmask them, or start the node with --no-process-sandbox"
+    }
+
     /// What an operator should know of a rootless node; nil for others.
     package static var rootlessSummary: String? {
         guard let namespace = UserNamespace.current else { return nil }

@@ -26,6 +26,8 @@ struct ContainerRun {
     var place: StepPlace?
     /// Mounts to keep from the runtime; nil when there is nothing to hide.
     var hiddenMounts: [String]?
+    /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
+    var sharesPIDNamespace = false
 
     private static let pieceBytes = 64 << 10
     /// Between two attempts to kill what a cancelled step still runs, in milliseconds.
@@ -140,7 +142,8 @@ struct ContainerRun {
                 if attempts == Self.killAttemptsMax { process.kill() }
             }
         }
-        // The container's processes are dead with its pid namespace; what they wrote is still in the pipes.
+        if sharesPIDNamespace { OrphanedProcesses.killAll() }
+        // The container's processes are dead; what they wrote is still in the pipes.
         for index in streams.indices where requests[index].fd >= 0 {
             while hasBytes(streams[index]), forward(streams[index], index + 1, &piece, &log) {}
         }
@@ -171,6 +174,7 @@ struct ContainerRun {
 
     /// Removes what the runtime may have left when it was killed, or failed half way.
     func cleanUp() {
+        if sharesPIDNamespace { OrphanedProcesses.killAll() }
         groups.destroy(rounds: Self.killAttemptsMax)
         guard access("\(stateDirectory)/\(id)", F_OK) == 0 else { return }
         guard let sink = try? FileDescriptor.open("/dev/null", O_RDWR) else { return }

@@ -23,6 +23,8 @@ struct ContainerSpecification {
     var controlGroup: String
     var isInsecure: Bool
     var forbidsNewPrivileges: Bool
+    /// Uses the node's PID namespace and `/proc`. The kernel refuses a new `/proc` where the node's own has masked paths.
+    var sharesPIDNamespace = false
     var network = StepNetworks.Connection.none(reason: nil)
     /// Whether the process gets a terminal, which the runtime gives to whoever listens for it.
     var hasTerminal = false
@@ -97,7 +99,9 @@ struct ContainerSpecification {
     private var systemMounts: [Mount] {
         let access = isInsecure ? "rw" : "ro"
         return [
-            Mount(destination: "/proc", type: "proc", source: "proc", options: ["nosuid", "noexec", "nodev"]),
+            sharesPIDNamespace
+                ? Mount(destination: "/proc", type: "bind", source: "/proc", options: ["rbind"])
+                : Mount(destination: "/proc", type: "proc", source: "proc", options: ["nosuid", "noexec", "nodev"]),
             Mount(
                 destination: "/dev", type: "tmpfs", source: "tmpfs",
                 options: ["nosuid", "strictatime", "mode=755", "size=65536k"]),
@@ -117,7 +121,8 @@ struct ContainerSpecification {
     }
 
     private var linux: JSONText {
-        var spaces = ["pid", "ipc", "uts", "mount", "cgroup"].map { JSONText.object([("type", .text($0))]) }
+        let kinds = (sharesPIDNamespace ? [] : ["pid"]) + ["ipc", "uts", "mount", "cgroup"]
+        var spaces = kinds.map { JSONText.object([("type", .text($0))]) }
         switch network {
         case .host: break
         case .none: spaces.append(.object([("type", .text("network"))]))

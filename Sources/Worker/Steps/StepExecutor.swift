@@ -279,8 +279,8 @@ package final class StepExecutor: Sendable {
         return ContainerRun(
             runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,
             bundle: bundle, id: id, groups: groups, place: place,
-            hiddenMounts: try HiddenMounts.paths(keeping: [specification.rootPath] + specification.mounts.map(\.source))
-        )
+            hiddenMounts: try HiddenMounts.paths(keeping: [specification.rootPath] + specification.mounts.map(\.source)),
+            sharesPIDNamespace: specification.sharesPIDNamespace)
     }
 
     func groups(of id: String, below parent: String) -> ControlGroups {
@@ -329,7 +329,8 @@ package final class StepExecutor: Sendable {
             environment: StepEnvironment.variables(meta, secrets: request.environmentSecrets, user: user),
             directory: directory, user: user, hostname: hostname(meta), mounts: mounts.mounts, ulimits: meta.ulimit,
             resources: request.resources, controlGroup: groups.path,
-            isInsecure: request.op.security == .insecure, forbidsNewPrivileges: configuration.forbidsNewPrivileges)
+            isInsecure: request.op.security == .insecure, forbidsNewPrivileges: configuration.forbidsNewPrivileges,
+            sharesPIDNamespace: configuration.sharesPIDNamespace)
         return try request.devices.applied(to: specification)
     }
 

@@ -107,7 +107,9 @@ package final class StepTrial: Sendable {
         switch error {
         case OperationError.runtimeMissing: NodeLack(.runtime, reason: "\(error)")
         case OperationError.diskFull, SnapshotError.diskFull: NodeLack(.disk, reason: "\(error)")
-        default: NodeLack(steps.canMakeGroups ? .runtime : .controlGroups, reason: Self.reason(error))
+        default:
+            NodeLack(
+                steps.canMakeGroups ? .runtime : .controlGroups, reason: Self.reason(error) + steps.maskedProcRemedy)
         }
     }
 

@@ -1,13 +1,11 @@
 # Builds on a PeerBuild cluster. The job needs no privileges, no Docker and no cache flags.
-# Variables of the type "file": BUILDER_CA, BUILDER_CERT and BUILDER_KEY, the files of a client from make-certificates.
+# Variables of the type "file": BUILDER_CA, BUILDER_CERT and BUILDER_KEY, the files of a client certificate.
 image:
   name: registry.example/peerbuild:0.1.0
   entrypoint: [""]
 
 variables:
   PEERBUILD_HOST: tcp://peerbuild.peerbuild.svc:1234
-  # For the network policy, with the Kubernetes executor; the runner's pod_labels_overwrite_allowed has to match it.
-  KUBERNETES_POD_LABELS_1: peerbuild-client=true
 
 build:
   script:

@@ -1,106 +1,175 @@
-# Rendered from the chart by scripts/check-examples --update. docs/install.md says how to apply it.
+# Rendered from the chart by scripts/check-examples --update. See docs/how-to/kubernetes.md.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: peerbuild
+  labels:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
 spec:
   podSelector:
-    matchLabels: {app: peerbuild}
+    matchLabels:
+      app.kubernetes.io/name: peerbuild
+      app.kubernetes.io/instance: peerbuild
   policyTypes: [Ingress]
   ingress:
-    - from:
+    - ports: [{port: 7946}, {port: 7946, protocol: UDP}]
+      from:
         - podSelector:
-            matchLabels: {app: peerbuild}
-      ports: [{port: 7946}, {port: 7946, protocol: UDP}]
-    - from:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels: {"peerbuild-client":"true"}
-      ports: [{port: 1234}]
-    - from:
-        - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: monitoring}
-      ports: [{port: 7980}]
+            matchLabels:
+              app.kubernetes.io/name: peerbuild
+              app.kubernetes.io/instance: peerbuild
+    - ports: [{port: 1234}]
+    - ports: [{port: 7980}]
 
 ---
-# One node drains at a time, so that others can take its results.
+# Evictions drain one pod at a time, so that the others can take its results.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: peerbuild
+  labels:
+    app.kubernetes.io/component: default
+    app.kubernetes.io/instance: peerbuild
+    app.kubernetes.io/name: peerbuild
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app: peerbuild}
+    matchLabels:
+      app.kubernetes.io/component: default
+      app.kubernetes.io/instance: peerbuild
+      app.kubernetes.io/name: peerbuild
 
 ---
-# Nodes find each other by this name, before they are ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: peerbuild-peers
-  labels: {app: peerbuild, role: peers}
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: {app: peerbuild}
-  ports:
-    - {name: links, port: 7946}
-    - {name: gossip, port: 7946, protocol: UDP}
-    - {name: https, port: 7980}
----
-# Clients may come to any node. All connections of one build have to reach the same one.
+# The address of clients. Any pod accepts builds.
 apiVersion: v1
 kind: Service
 metadata:
   name: peerbuild
+  labels:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
 spec:
+  type: ClusterIP
   sessionAffinity: ClientIP
-  selector: {app: peerbuild}
+  selector:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
   ports:
-    - {name: api, port: 1234}
+    - name: api
+      port: 1234
+      targetPort: api
+---
+# Metrics, the cluster's load and the live page, from any ready pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: peerbuild-http
+  labels:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
+spec:
+  selector:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
+  ports:
+    - {name: https, port: 7980}
+---
+# Pods join through this cluster IP. The records of a headless Service would be stale in DNS caches for up to 30 s.
+apiVersion: v1
+kind: Service
+metadata:
+  name: peerbuild-seeds
+  labels:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
+  ports:
+    - {name: links, port: 7946}
+---
+# A DNS name and a scrape target for each pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: peerbuild-peers
+  labels:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
+    app.kubernetes.io/component: peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
+  ports:
+    - {name: https, port: 7980}
+
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: peerbuild
+  labels:
+    app.kubernetes.io/component: default
+    app.kubernetes.io/instance: peerbuild
+    app.kubernetes.io/name: peerbuild
+  annotations:
+    peerbuild/chart-replicas: "3"
 spec:
   serviceName: peerbuild-peers
-  replicas: 3
   podManagementPolicy: Parallel
+  replicas: 3
   selector:
-    matchLabels: {app: peerbuild}
+    matchLabels:
+      app.kubernetes.io/component: default
+      app.kubernetes.io/instance: peerbuild
+      app.kubernetes.io/name: peerbuild
   template:
     metadata:
-      labels: {app: peerbuild}
+      labels:
+        app.kubernetes.io/component: default
+        app.kubernetes.io/instance: peerbuild
+        app.kubernetes.io/name: peerbuild
     spec:
       automountServiceAccountToken: false
-      # Else the service "peerbuild" would set variables that begin with PEERBUILD_.
+      # A Service named peerbuild would otherwise set variables that begin with PEERBUILD_.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 330
       topologySpreadConstraints:
-        - maxSkew: 1
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: default
+              app.kubernetes.io/instance: peerbuild
+              app.kubernetes.io/name: peerbuild
+          maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {app: peerbuild}
       containers:
         - name: node
           image: registry.example/peerbuild:0.1.0
+          imagePullPolicy: IfNotPresent
           args:
             - node
             - --addr=unix:///run/peerbuild/peerbuild.sock
             - --addr=tcp://0.0.0.0:1234
             - --http=0.0.0.0:7980
-            - --join=peerbuild-peers:7946
-            - --cluster-key-file=/etc/peerbuild/cluster/key
+            - --join=peerbuild-seeds:7946
             - --tlscacert=/etc/peerbuild/tls/ca.crt
             - --tlscert=/etc/peerbuild/tls/tls.crt
             - --tlskey=/etc/peerbuild/tls/tls.key
-            - --slots=4
             - --drain-timeout=300s
             - --log-format=json
+            - --cluster-key-file=/etc/peerbuild/cluster/key
+          env:
+            - name: PEERBUILD_NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
           securityContext:
             privileged: true
           ports:
@@ -108,14 +177,15 @@ spec:
             - {name: links, containerPort: 7946}
             - {name: gossip, containerPort: 7946, protocol: UDP}
             - {name: https, containerPort: 7980}
-          # These two paths need no certificate. A node that drains is live and not ready.
+          # The probes need no client certificate. A node that is joining or draining is live, but not ready.
           startupProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
-            periodSeconds: 2
-            failureThreshold: 150
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 300
           readinessProbe:
             httpGet: {path: /readyz, port: https, scheme: HTTPS}
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
@@ -123,24 +193,25 @@ spec:
             timeoutSeconds: 20
           resources:
             limits:
-              memory: 8Gi
+              cpu: "2"
+              memory: 4Gi
             requests:
-              cpu: "4"
-              memory: 8Gi
+              cpu: 200m
+              memory: 1Gi
           volumeMounts:
             - {name: root, mountPath: /var/lib/peerbuild}
-            - {name: key, mountPath: /etc/peerbuild/cluster, readOnly: true}
             - {name: tls, mountPath: /etc/peerbuild/tls, readOnly: true}
+            - {name: key, mountPath: /etc/peerbuild/cluster, readOnly: true}
       volumes:
+        - name: tls
+          secret: {secretName: peerbuild-tls, defaultMode: 256}
         # Mode 0400: a node refuses a key that others can read.
         - name: key
           secret: {secretName: peerbuild-key, defaultMode: 256}
-        - name: tls
-          secret: {secretName: peerbuild-tls, defaultMode: 256}
   volumeClaimTemplates:
     - metadata:
         name: root
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: 100Gi}
+          requests: {storage: 20Gi}

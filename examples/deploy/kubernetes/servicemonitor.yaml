@@ -1,18 +1,24 @@
-# Rendered from the chart by scripts/check-examples --update. docs/install.md says how to apply it.
+# Rendered from the chart by scripts/check-examples --update. See docs/how-to/kubernetes.md.
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: peerbuild
+  labels:
+    app.kubernetes.io/name: peerbuild
+    app.kubernetes.io/instance: peerbuild
 spec:
   selector:
-    matchLabels: {app: peerbuild, role: peers}
+    matchLabels:
+      app.kubernetes.io/name: peerbuild
+      app.kubernetes.io/instance: peerbuild
+      app.kubernetes.io/component: peers
   endpoints:
     - port: https
       scheme: https
       path: /metrics
       tlsConfig:
-        serverName: peerbuild
+        serverName: peerbuild.peerbuild.svc
         ca:
           secret: {name: peerbuild-client-tls, key: ca.crt}
         cert:

@@ -1,5 +1,5 @@
 apiVersion: v2
 name: peerbuild
-description: A cluster of equal builders of container images
+description: A masterless cluster of container image builders
 version: 0.1.0
 appVersion: 0.1.0

@@ -1,30 +1,129 @@
-# Where you have pushed peerbuild-image.tar.
+# See docs/how-to/kubernetes.md and docs/how-to/autoscaling.md.
+
+# Where you pushed peerbuild-image.tar, or peerbuild-image-rootless.tar for `securityMode: rootless`.
 image: registry.example/peerbuild:0.1.0
+imagePullPolicy: IfNotPresent
+# For example: [{name: registry-credentials}]
+imagePullSecrets: []
+
+# privileged: a privileged container.
+# userns:     privileged only inside the pod's user namespace (`hostUsers: false`).
+# rootless:   user 1000 without privileges. Steps share the pod's PID and network namespaces.
+securityMode: privileged
+
+# StatefulSet, or DaemonSet for one pod on each Kubernetes node.
+kind: StatefulSet
+# An upgrade that leaves this value unchanged keeps the number that `kubectl scale` has set.
 replicas: 3
-# Steps at once on each node. A node counts the machine's cores, so keep this near the processor request.
-slots: 4
+
+# The CPU limit sets the number of slots. The node keeps its steps below the memory limit.
 resources:
-  requests: {cpu: "4", memory: 8Gi}
-  # The node keeps its steps below this limit. Without it, a step that exhausts the machine gets the whole pod killed.
-  limits: {memory: 8Gi}
-storage: 100Gi
-# Empty is the cluster's default. It has to give ext4, xfs or btrfs, not NFS.
-storageClass: ""
-# Seconds for which a stopping node finishes its work and hands its results over.
+  requests: {cpu: 200m, memory: 1Gi}
+  limits: {cpu: "2", memory: 4Gi}
+# Steps that a pod runs at once. Empty follows the CPU limit.
+slots: ""
+# How long a terminating pod may take to finish its builds and move its results to other pods.
 drainSeconds: 300
-# Secrets that you make: one with `key`; one with the nodes' ca.crt, tls.crt and tls.key.
-keySecret: peerbuild-key
-tlsSecret: peerbuild-tls
-# More variables of the nodes, such as PEERBUILD_MIN_COPIES: "2".
-env: {}
-networkPolicy:
+# How long a step waits for a pod that can run it, such as 10m. Empty is 10m with autoscaling, else 0.
+placementTimeout: ""
+
+persistence:
+  # false uses an emptyDir.
   enabled: true
-  # Pods with these labels, in any namespace, reach the client API.
-  clientLabels: {peerbuild-client: "true"}
-  # This namespace reaches metrics and the live page.
-  monitoringNamespace: monitoring
+  size: 20Gi
+  # Empty is the cluster's default class. It must provide ext4, XFS or Btrfs, not NFS.
+  storageClass: ""
+  # A DaemonSet uses this directory instead of a claim. Empty is /var/lib/peerbuild/NAMESPACE/NAME.
+  # With `securityMode: rootless`, user 1000 must own it.
+  hostPath: ""
+
+# The text of peerbuild.toml. A change restarts the pods, one at a time.
+config: ""
+extraArgs: []
+# For example: {PEERBUILD_MIN_COPIES: "2"}
+env: {}
+# The following lists use the syntax of a pod's specification.
+extraEnv: []
+envFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+nodeSelector: {}
+tolerations: []
+affinity: {}
+# A constraint without a labelSelector gets the one of its pool.
+topologySpreadConstraints:
+  - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}
+priorityClassName: ""
+serviceAccountName: ""
+# Annotations of the StatefulSet or DaemonSet.
+annotations: {}
+podAnnotations: {}
+podLabels: {}
+
+autoscaling:
+  # none, hpa or keda.
+  type: none
+  # 0 needs coordinators, and with `type: hpa` the feature gate HPAScaleToZero.
+  minReplicas: 1
+  maxReplicas: 10
+  # The target of queued plus running steps for each pod. Empty is the pod's slots.
+  stepsPerPod: ""
+  # How long demand must stay low before pods are removed.
+  scaleDownSeconds: 600
+  # hpa: the external metric that your metrics adapter serves.
+  metricName: peerbuild_cluster_demand
+  # keda: counts only the steps of this platform, such as linux/arm64.
+  platform: ""
+
+# Pods that accept builds and run no steps (`--slots 0`). If there are any, the Service leads only to them.
+# Takes the same overrides as a pool.
+coordinators:
+  replicas: 0
+
+# More pools of pods in the same cluster, by name. A pool inherits all values above, and can override them. For example:
+#   arm64: {replicas: 2, nodeSelector: {kubernetes.io/arch: arm64}}
+pools: {}
+
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  port: 1234
+  nodePort: ""
+  annotations: {}
+  loadBalancerSourceRanges: []
+  # Keeps a client that opens several connections for one build on one pod.
+  sessionAffinity: ClientIP
+
+clusterKey:
+  # A Secret with the output of `peerbuild keygen` under `key`. Empty generates one.
+  existingSecret: ""
+
+# Mutual TLS. By default the chart generates a certificate authority, a server certificate and a client certificate.
+tls:
+  # More names and addresses for the server certificate, such as those of a load balancer.
+  extraDNSNames: []
+  extraIPAddresses: []
+  validityDays: 1825
+  # Change this number to reissue the generated server and client certificates.
+  revision: 1
+  # A Secret with the server's ca.crt, tls.crt and tls.key, instead of generated ones.
+  existingSecret: ""
+  # A Secret with a client's ca.crt, tls.crt and tls.key, for the ServiceMonitor and KEDA.
+  existingClientSecret: ""
+  certManager:
+    enabled: false
+    # Empty creates a certificate authority for this release. Every certificate of the issuer is accepted as a client.
+    issuerRef: {}
+
+networkPolicy:
+  # Only the release's own pods may reach the peer port.
+  enabled: true
+  # `from` rules for the client API and for the HTTP port. Empty allows every source; both ports require a client certificate.
+  clients: []
+  monitoring: []
+
 serviceMonitor:
   # Needs the Prometheus operator.
   enabled: false
-  # A secret with a client's ca.crt, tls.crt and tls.key.
-  tlsSecret: peerbuild-client-tls
+  labels: {}

@@ -3,22 +3,22 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ .Release.Name }}
+  labels: {{- include "peerbuild.selector" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {{- include "peerbuild.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    - from:
+    - ports: [{port: 7946}, {port: 7946, protocol: UDP}]
+      from:
         - podSelector:
-            matchLabels: {app: {{ .Release.Name }}}
-      ports: [{port: 7946}, {port: 7946, protocol: UDP}]
-    - from:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels: {{ toJson .Values.networkPolicy.clientLabels }}
-      ports: [{port: 1234}]
-    - from:
-        - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: {{ .Values.networkPolicy.monitoringNamespace }}}
-      ports: [{port: 7980}]
+            matchLabels: {{- include "peerbuild.selector" . | nindent 14 }}
+    - ports: [{port: 1234}]
+      {{- with .Values.networkPolicy.clients }}
+      from: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    - ports: [{port: 7980}]
+      {{- with .Values.networkPolicy.monitoring }}
+      from: {{- toYaml . | nindent 8 }}
+      {{- end }}
 {{- end }}

@@ -1,20 +1,26 @@
 {{- if .Values.serviceMonitor.enabled }}
+{{- $secret := include "peerbuild.clientSecret" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ .Release.Name }}
+  labels:
+    {{- include "peerbuild.selector" . | nindent 4 }}
+    {{- with .Values.serviceMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   selector:
-    matchLabels: {app: {{ .Release.Name }}, role: peers}
+    matchLabels:
+      {{- include "peerbuild.selector" . | nindent 6 }}
+      app.kubernetes.io/component: peers
   endpoints:
     - port: https
       scheme: https
       path: /metrics
       tlsConfig:
-        serverName: {{ .Release.Name }}
+        serverName: {{ include "peerbuild.host" . }}
         ca:
-          secret: {name: {{ .Values.serviceMonitor.tlsSecret }}, key: ca.crt}
+          secret: {name: {{ $secret }}, key: ca.crt}
         cert:
-          secret: {name: {{ .Values.serviceMonitor.tlsSecret }}, key: tls.crt}
-        keySecret: {name: {{ .Values.serviceMonitor.tlsSecret }}, key: tls.key}
+          secret: {name: {{ $secret }}, key: tls.crt}
+        keySecret: {name: {{ $secret }}, key: tls.key}
 {{- end }}

@@ -1,0 +1,72 @@
+{{/* Selects all pods of the release. */}}
+{{- define "peerbuild.selector" -}}
+app.kubernetes.io/name: peerbuild
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{- define "peerbuild.keySecret" -}}
+{{ .Values.clusterKey.existingSecret | default (printf "%s-key" .Release.Name) }}
+{{- end }}
+
+{{- define "peerbuild.serverSecret" -}}
+{{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) }}
+{{- end }}
+
+{{- define "peerbuild.clientSecret" -}}
+{{- if .Values.tls.existingSecret -}}
+{{ required "set tls.existingClientSecret: with tls.existingSecret the chart cannot issue a client certificate" .Values.tls.existingClientSecret }}
+{{- else -}}
+{{ .Values.tls.existingClientSecret | default (printf "%s-client-tls" .Release.Name) }}
+{{- end }}
+{{- end }}
+
+{{- define "peerbuild.host" -}}
+{{ .Release.Name }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The DNS names of the server certificate, as a JSON array. */}}
+{{- define "peerbuild.dnsNames" -}}
+{{- $host := include "peerbuild.host" . }}
+{{- $names := list .Release.Name (trimSuffix ".svc" $host) $host (printf "%s.cluster.local" $host) "localhost" }}
+{{- $names = append $names (printf "%s-http.%s.svc" .Release.Name .Release.Namespace) }}
+{{- concat $names .Values.tls.extraDNSNames | toJson }}
+{{- end }}
+
+{{/* The effective values of each pool, as a JSON object. `name` is the name of the pool's workload. */}}
+{{- define "peerbuild.pools" -}}
+{{- $overrides := merge (dict "default" dict) (deepCopy .Values.pools) }}
+{{- if .Values.coordinators.replicas }}
+  {{- $fixed := dict "kind" "StatefulSet" "slots" "0" "autoscaling" (dict "type" "none") }}
+  {{- $_ := set $overrides "coordinator" (mergeOverwrite (deepCopy .Values.coordinators) $fixed) }}
+{{- end }}
+{{- $pools := dict }}
+{{- range $name, $override := $overrides }}
+  {{- $pool := mergeOverwrite (deepCopy (omit $.Values "pools" "coordinators")) $override }}
+  {{- $_ := set $pool "name" (eq $name "default" | ternary $.Release.Name (printf "%s-%s" $.Release.Name $name)) }}
+  {{- $_ := set $pool "slots" (kindIs "invalid" $pool.slots | ternary "" (toString $pool.slots)) }}
+  {{- $_ := set $pool "autoscaled" (ne $pool.autoscaling.type "none") }}
+  {{- $_ := set $pool "minimum" ($pool.autoscaled | ternary $pool.autoscaling.minReplicas $pool.replicas) }}
+  {{- include "peerbuild.oneOf" (list "kind" $pool.kind "StatefulSet" "DaemonSet") }}
+  {{- include "peerbuild.oneOf" (list "securityMode" $pool.securityMode "privileged" "userns" "rootless") }}
+  {{- include "peerbuild.oneOf" (list "autoscaling.type" $pool.autoscaling.type "none" "hpa" "keda") }}
+  {{- if and $pool.autoscaled (eq $pool.kind "DaemonSet") }}
+    {{- fail "a DaemonSet cannot be autoscaled: set kind=StatefulSet or autoscaling.type=none" }}
+  {{- end }}
+  {{- $_ := set $pools $name $pool }}
+{{- end }}
+{{- toJson $pools }}
+{{- end }}
+
+{{/* Takes a list: the name of a value, the value, and the allowed values. */}}
+{{- define "peerbuild.oneOf" -}}
+{{- if not (has (index . 1) (slice . 2)) }}
+  {{- fail (printf "%s is \"%v\", but must be one of: %s" (first .) (index . 1) (join ", " (slice . 2))) }}
+{{- end }}
+{{- end }}
+
+{{/* The autoscaler's target for a pool: the given one, else the slots, else the CPU limit rounded up. */}}
+{{- define "peerbuild.stepsPerPod" -}}
+{{- $cpu := dig "limits" "cpu" "" .resources | default "" | toString }}
+{{- if hasSuffix "m" $cpu }}{{ $cpu = divf (trimSuffix "m" $cpu) 1000 }}{{ end }}
+{{- coalesce .autoscaling.stepsPerPod .slots $cpu | required "autoscaling needs resources.limits.cpu, slots or autoscaling.stepsPerPod" | ceil | int }}
+{{- end }}

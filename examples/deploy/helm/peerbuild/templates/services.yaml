@@ -1,0 +1,65 @@
+# The address of clients. Any pod accepts builds.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "peerbuild.selector" . | nindent 4 }}
+  {{- with .Values.service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  sessionAffinity: {{ .Values.service.sessionAffinity }}
+  {{- with .Values.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
+  selector:
+    {{- include "peerbuild.selector" . | nindent 4 }}
+    {{- if .Values.coordinators.replicas }}
+    app.kubernetes.io/component: coordinator
+    {{- end }}
+  ports:
+    - name: api
+      port: {{ .Values.service.port }}
+      targetPort: api
+      {{- with .Values.service.nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+---
+# Metrics, the cluster's load and the live page, from any ready pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-http
+  labels: {{- include "peerbuild.selector" . | nindent 4 }}
+spec:
+  selector: {{- include "peerbuild.selector" . | nindent 4 }}
+  ports:
+    - {name: https, port: 7980}
+---
+# Pods join through this cluster IP. The records of a headless Service would be stale in DNS caches for up to 30 s.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-seeds
+  labels: {{- include "peerbuild.selector" . | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector: {{- include "peerbuild.selector" . | nindent 4 }}
+  ports:
+    - {name: links, port: 7946}
+---
+# A DNS name and a scrape target for each pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-peers
+  labels:
+    {{- include "peerbuild.selector" . | nindent 4 }}
+    app.kubernetes.io/component: peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "peerbuild.selector" . | nindent 4 }}
+  ports:
+    - {name: https, port: 7980}

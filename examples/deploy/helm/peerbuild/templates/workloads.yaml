@@ -1,0 +1,220 @@
+{{- $pools := include "peerbuild.pools" . | fromJson }}
+{{- $minimum := 0 }}
+{{- $placementTimeout := .Values.placementTimeout }}
+{{- range $pools }}
+  {{- $minimum = add $minimum (eq .kind "DaemonSet" | ternary 2 .minimum) }}
+  {{- if .autoscaled }}{{ $placementTimeout = $placementTimeout | default "10m" }}{{ end }}
+{{- end }}
+{{- if and (not $minimum) (ne .Values.autoscaling.type "none") }}
+  {{- fail "no pod would accept builds at autoscaling.minReplicas=0: set coordinators.replicas to 1 or more" }}
+{{- end }}
+{{- range $component, $pool := $pools }}
+{{- $selector := set (include "peerbuild.selector" $ | fromYaml) "app.kubernetes.io/component" $component }}
+{{- $rootless := eq .securityMode "rootless" }}
+{{- $stateful := eq .kind "StatefulSet" }}
+{{- if .config }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .name }}
+  labels: {{- toYaml $selector | nindent 4 }}
+data:
+  peerbuild.toml: {{ quote .config }}
+{{- end }}
+---
+apiVersion: apps/v1
+kind: {{ .kind }}
+metadata:
+  name: {{ .name }}
+  labels: {{- toYaml $selector | nindent 4 }}
+  annotations:
+    {{- toYaml (merge (dict "peerbuild/chart-replicas" (toString .replicas)) .annotations) | nindent 4 }}
+spec:
+  {{- if $stateful }}
+  serviceName: {{ $.Release.Name }}-peers
+  podManagementPolicy: Parallel
+  {{- /* Repeating the live number avoids both a conflict with whoever has scaled the pool and a reset of it. */}}
+  {{- $live := lookup "apps/v1" "StatefulSet" $.Release.Namespace .name }}
+  {{- $unchanged := eq (dig "metadata" "annotations" "peerbuild/chart-replicas" "" $live) (toString .replicas) }}
+  {{- if and $live (or .autoscaled $unchanged) }}
+  replicas: {{ $live.spec.replicas }}
+  {{- else if not .autoscaled }}
+  replicas: {{ .replicas }}
+  {{- end }}
+  {{- end }}
+  selector:
+    matchLabels: {{- toYaml $selector | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- toYaml (merge dict $selector .podLabels) | nindent 8 }}
+      {{- if .config }}{{ $_ := set .podAnnotations "checksum/config" (sha256sum .config) }}{{ end }}
+      {{- with .podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      # A Service named peerbuild would otherwise set variables that begin with PEERBUILD_.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ add .drainSeconds 30 }}
+      {{- range $key := list "imagePullSecrets" "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" "affinity" }}
+      {{- with get $pool $key }}
+      {{ $key }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      {{- with .topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ toYaml (set . "labelSelector" (.labelSelector | default (dict "matchLabels" $selector))) | indent 10 | trim }}
+        {{- end }}
+      {{- end }}
+      {{- if eq .securityMode "userns" }}
+      hostUsers: false
+      {{- else if $rootless }}
+      # With the default policy, every restart would change the owners and modes of the files in cached layers.
+      securityContext: {fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
+      {{- end }}
+      containers:
+        - name: node
+          image: {{ required "set image to the place where you pushed peerbuild-image.tar" .image }}
+          imagePullPolicy: {{ .imagePullPolicy }}
+          args:
+            - node
+            - --addr=unix:///run/peerbuild/peerbuild.sock
+            - --addr=tcp://0.0.0.0:1234
+            - --http=0.0.0.0:7980
+            - --join={{ $.Release.Name }}-seeds:7946
+            - --tlscacert=/etc/peerbuild/tls/ca.crt
+            - --tlscert=/etc/peerbuild/tls/tls.crt
+            - --tlskey=/etc/peerbuild/tls/tls.key
+            - --drain-timeout={{ .drainSeconds }}s
+            - --log-format=json
+            {{- if $rootless }}
+            - --root=/var/lib/peerbuild/rootless
+            - --no-process-sandbox
+            {{- else }}
+            - --cluster-key-file=/etc/peerbuild/cluster/key
+            {{- end }}
+            {{- if .config }}
+            - --config=/etc/peerbuild/config/peerbuild.toml
+            {{- end }}
+            {{- with .slots }}
+            - --slots={{ . }}
+            {{- end }}
+            {{- with .placementTimeout | default $placementTimeout }}
+            - --placement-timeout={{ . }}
+            {{- end }}
+            {{- if le (int $minimum) 1 }}
+            - --seed-timeout=0
+            {{- end }}
+            {{- range .extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - name: PEERBUILD_NODE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: {{ $stateful | ternary "metadata.name" "spec.nodeName" }}}
+            {{- if $rootless }}
+            # fsGroup makes a mounted Secret readable by the group, and a node refuses such a key file.
+            - name: PEERBUILD_CLUSTER_KEY
+              valueFrom:
+                secretKeyRef: {name: {{ include "peerbuild.keySecret" $ }}, key: key}
+            {{- end }}
+            {{- range $name, $value := .env }}
+            - {name: {{ $name }}, value: {{ quote $value }}}
+            {{- end }}
+            {{- with .extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with .envFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          securityContext:
+            {{- if $rootless }}
+            runAsNonRoot: true
+            runAsUser: 1000
+            runAsGroup: 1000
+            # newuidmap and newgidmap need these to set up the node's user namespace.
+            allowPrivilegeEscalation: true
+            capabilities: {drop: [ALL], add: [SETUID, SETGID]}
+            seccompProfile: {type: Unconfined}
+            appArmorProfile: {type: Unconfined}
+            {{- else }}
+            privileged: true
+            {{- end }}
+          ports:
+            - {name: api, containerPort: 1234}
+            - {name: links, containerPort: 7946}
+            - {name: gossip, containerPort: 7946, protocol: UDP}
+            - {name: https, containerPort: 7980}
+          # The probes need no client certificate. A node that is joining or draining is live, but not ready.
+          startupProbe:
+            httpGet: {path: /livez, port: https, scheme: HTTPS}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 300
+          readinessProbe:
+            httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {path: /livez, port: https, scheme: HTTPS}
+            periodSeconds: 30
+            timeoutSeconds: 20
+          resources: {{- toYaml .resources | nindent 12 }}
+          volumeMounts:
+            - {name: root, mountPath: /var/lib/peerbuild}
+            - {name: tls, mountPath: /etc/peerbuild/tls, readOnly: true}
+            {{- if not $rootless }}
+            - {name: key, mountPath: /etc/peerbuild/cluster, readOnly: true}
+            {{- end }}
+            {{- if .config }}
+            - {name: config, mountPath: /etc/peerbuild/config, readOnly: true}
+            {{- end }}
+            {{- with .extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: tls
+          secret: {secretName: {{ include "peerbuild.serverSecret" $ }}, defaultMode: 256}
+        {{- if not $rootless }}
+        # Mode 0400: a node refuses a key that others can read.
+        - name: key
+          secret: {secretName: {{ include "peerbuild.keySecret" $ }}, defaultMode: 256}
+        {{- end }}
+        {{- if .config }}
+        - name: config
+          configMap: {name: {{ .name }}}
+        {{- end }}
+        {{- if not .persistence.enabled }}
+        - name: root
+          emptyDir: {}
+        {{- else if not $stateful }}
+        - name: root
+          hostPath:
+            path: {{ .persistence.hostPath | default (printf "/var/lib/peerbuild/%s/%s" $.Release.Namespace .name) }}
+            type: DirectoryOrCreate
+        {{- end }}
+        {{- with .extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  {{- if and $stateful .persistence.enabled }}
+  volumeClaimTemplates:
+    - metadata:
+        name: root
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .persistence.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .persistence.size }}}
+  {{- end }}
+{{- if $stateful }}
+---
+# Evictions drain one pod at a time, so that the others can take its results.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .name }}
+  labels: {{- toYaml $selector | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- toYaml $selector | nindent 6 }}
+{{- end }}
+{{- end }}
