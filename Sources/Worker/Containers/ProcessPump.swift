@@ -38,6 +38,8 @@ struct ProcessPump {
     let started: @Sendable () -> Void
     /// Set for a container's first process, whose pump enforces the limits of the whole container.
     var monitor: ResourceMonitor?
+    /// Set for a container without a PID namespace of its own.
+    var background: BackgroundProcesses?
 
     private var streams: Streams
     private var hasStarted = false
@@ -93,11 +95,11 @@ struct ProcessPump {
         carryOut(orders)
         let sources = sources(orders)
         var requests = sources.map { pollfd(fd: $0.1, events: $0.2, revents: 0) }
-        let patience =
-            isCancelled
-            ? Self.killIntervalMilliseconds
-            : hasStarted ? monitor?.waitMilliseconds ?? -1 : Self.startIntervalMilliseconds
-        guard poll(&requests, nfds_t(requests.count), patience) >= 0 else { return false }
+        let interval = background == nil ? monitor?.waitMilliseconds ?? -1 : BackgroundProcesses.intervalMilliseconds
+        let timeout =
+            isCancelled ? Self.killIntervalMilliseconds : hasStarted ? interval : Self.startIntervalMilliseconds
+        guard poll(&requests, nfds_t(requests.count), timeout) >= 0 else { return false }
+        background?.killIfOrphaned(under: runtime)
         var hasEnded = false
         var finished: [Int] = []
         for (request, source) in zip(requests, sources) where request.revents != 0 {

@@ -139,6 +139,7 @@ package final class StepContainer: BuildContainer {
                 runtime: runtime, pidPath: pidPath, streams: streams, link: link, cancellation: cancellation,
                 groups: run.groups, sockets: sockets, accepted: { accepted.yield((agentID: $0, socket: $1)) },
                 started: started)
+            if run.sharesPIDNamespace { pump.background = BackgroundProcesses(pidPath: pidPath) }
             guard let subject else { return pump.run() }
             let monitor = ResourceMonitor(subject)
             pump.monitor = monitor

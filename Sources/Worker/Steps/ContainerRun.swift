@@ -73,8 +73,9 @@ struct ContainerRun {
 
     private func start(output: Pipe, errors: Pipe) throws(SystemError) -> ChildProcess {
         let null = try FileDescriptor.open("/dev/null", O_RDONLY)
+        let command = ["run", "--bundle", bundle] + (sharesPIDNamespace ? ["--pid-file", pidPath] : [])
         let process = try launch(
-            ["run", "--bundle", bundle, id], log: logPath, input: null, output: output.writing, errors: errors.writing)
+            command + [id], log: logPath, input: null, output: output.writing, errors: errors.writing)
         output.closeWriting()
         errors.closeWriting()
         return process
@@ -94,6 +95,7 @@ struct ContainerRun {
     }
 
     private var logPath: String { "\(bundle)/runtime.log" }
+    private var pidPath: String { "\(bundle)/main.pid" }
 
     /// Passes output on until the runtime has ended, and then what is left of it.
     ///
@@ -115,11 +117,13 @@ struct ContainerRun {
         let processIndex = streams.count
         let cancelIndex = streams.count + 1
         var attempts = 0
+        var background = sharesPIDNamespace ? BackgroundProcesses(pidPath: pidPath) : nil
         while true {
             let isCancelled = requests[cancelIndex].fd < 0
             let timeoutMilliseconds = isCancelled ? Self.killIntervalMilliseconds : monitor.waitMilliseconds
-            let count = poll(&requests, nfds_t(requests.count), timeoutMilliseconds)
-            if count < 0 { continue }
+            let longest = background == nil ? Int32.max : BackgroundProcesses.intervalMilliseconds
+            if poll(&requests, nfds_t(requests.count), min(timeoutMilliseconds, longest)) < 0 { continue }
+            background?.killIfOrphaned(under: process)
             for index in streams.indices where requests[index].revents != 0 {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }
             }
@@ -142,7 +146,6 @@ struct ContainerRun {
                 if attempts == Self.killAttemptsMax { process.kill() }
             }
         }
-        if sharesPIDNamespace { OrphanedProcesses.killAll() }
         // The container's processes are dead; what they wrote is still in the pipes.
         for index in streams.indices where requests[index].fd >= 0 {
             while hasBytes(streams[index]), forward(streams[index], index + 1, &piece, &log) {}
@@ -174,7 +177,6 @@ struct ContainerRun {
 
     /// Removes what the runtime may have left when it was killed, or failed half way.
     func cleanUp() {
-        if sharesPIDNamespace { OrphanedProcesses.killAll() }
         groups.destroy(rounds: Self.killAttemptsMax)
         guard access("\(stateDirectory)/\(id)", F_OK) == 0 else { return }
         guard let sink = try? FileDescriptor.open("/dev/null", O_RDWR) else { return }

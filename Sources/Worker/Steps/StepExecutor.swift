@@ -279,7 +279,8 @@ package final class StepExecutor: Sendable {
         return ContainerRun(
             runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,
             bundle: bundle, id: id, groups: groups, place: place,
-            hiddenMounts: try HiddenMounts.paths(keeping: [specification.rootPath] + specification.mounts.map(\.source)),
+            hiddenMounts: try HiddenMounts.paths(
+                keeping: [specification.rootPath] + specification.mounts.map(\.source)),
             sharesPIDNamespace: specification.sharesPIDNamespace)
     }
 
