@@ -51,6 +51,9 @@ init_host() { # DIRECTORY CGROUP_VERSION NAME_SERVER
     hostname "${1##*/}"
     ip link set lo up
     mount -t tmpfs tmpfs /run
+    # With the mode that udev gives it.
+    mount -t tmpfs -o mode=755 tmpfs /dev/net
+    mknod -m 666 /dev/net/tun c 10 200
     mount --bind "$1/lib" /var/lib
     mount --bind "$1/log" /var/log
     mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/etc,workdir=$1/etc.work" /etc

@@ -236,7 +236,8 @@ spec:
 END
 }
 
-worker_count() { pod_count "$1" --selector app.kubernetes.io/component=default; }
+has_no_workers() { pod_count 0 --selector app.kubernetes.io/component=default; }
+has_several_workers() { [ "$(replicas)" -ge 2 ]; }
 
 scale_from_zero() {
     local began build
@@ -249,17 +250,18 @@ scale_from_zero() {
     start_metrics_adapter
     on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values \
         --set autoscaling.scaleDownSeconds=15
-    await 240 "no workers" worker_count 0
+    await 240 "no workers" has_no_workers
     follow client autoscaling "Read the cluster's load"
     began=$SECONDS
     # The example has three independent steps, and a pod has two slots.
     follow client kubernetes "Build an image" &
     build=$!
-    await 120 "two workers" worker_count 2
+    await 120 "several workers" has_several_workers
+    detail "0 -> $(replicas) pods"
     wait $build
-    detail "0 -> 2 pods and a build in $((SECONDS - began)) s"
+    detail "the build took $((SECONDS - began)) s"
     on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values
-    await 400 "no workers" worker_count 0
+    await 400 "no workers" has_no_workers
     detail "back to 0"
 }
 

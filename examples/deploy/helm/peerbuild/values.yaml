@@ -77,7 +77,7 @@ autoscaling:
   platform: ""
 
 # Pods that accept builds and run no steps (`--slots 0`). If there are any, the Service leads only to them.
-# Takes the same overrides as a pool.
+# They inherit the values above, and can override them like a pool.
 coordinators:
   replicas: 0
 
