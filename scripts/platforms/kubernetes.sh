@@ -202,15 +202,20 @@ test_kubernetes_rootless() {
     scenario "Kubernetes, rootless: roll out and scale 3 -> 9 -> 2 under load" roll_and_scale_under_load
 }
 
-install_daemon_set() {
+install_and_build() { # HEADING
     reset_kubernetes
-    follow client kubernetes "Run a pod on every Kubernetes node"
+    follow client kubernetes "$1"
     build_through_service
 }
 
 test_kubernetes_daemonset() {
     ensure_kubernetes
-    scenario "Kubernetes: a DaemonSet builds the example" install_daemon_set
+    scenario "Kubernetes: a DaemonSet builds the example" install_and_build "Run a pod on every Kubernetes node"
+}
+
+test_kubernetes_manifests() {
+    ensure_kubernetes
+    scenario "Kubernetes: the plain manifests with existing secrets build the example" install_and_build "Install without Helm"
 }
 
 # The real autoscaler controller reads the nodes' metrics through scripts/platforms/metrics-adapter.

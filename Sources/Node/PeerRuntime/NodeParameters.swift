@@ -74,7 +74,7 @@ package struct NodeParameters: Sendable {
     package var treeSender: (any TreeSender)?
     /// Whether steps may not gain privileges by set-uid programs such as `sudo`.
     package var forbidsNewPrivileges: Bool
-    /// Whether steps run in the node's PID namespace. Only a rootless node follows this.
+    /// Whether steps run in the node's PID namespace; only a rootless node follows this.
     package var sharesPIDNamespace = false
     /// Which network steps have, and where its addresses are; nil looks for a free range.
     package var networkMode: StepNetworkMode

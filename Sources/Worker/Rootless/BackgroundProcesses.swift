@@ -15,7 +15,9 @@ struct BackgroundProcesses {
 
     init(pidPath: String) { self.pidPath = pidPath }
 
-    /// Kills the runtime's children once the main process has exited. It adopts their children for the next call.
+    /// Kills the runtime's children once the main process has exited.
+    ///
+    /// The runtime then adopts their children, which the next call kills.
     mutating func killIfOrphaned(under runtime: ChildProcess) {
         if mainProcess == nil {
             mainProcess = FileDescriptor.text(at: pidPath).flatMap { pid_t($0.filter(\.isNumber)) }

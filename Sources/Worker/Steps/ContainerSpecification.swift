@@ -23,7 +23,9 @@ struct ContainerSpecification {
     var controlGroup: String
     var isInsecure: Bool
     var forbidsNewPrivileges: Bool
-    /// Uses the node's PID namespace and `/proc`. The kernel refuses a new `/proc` where the node's own has masked paths.
+    /// Uses the node's PID namespace and `/proc`.
+    ///
+    /// The kernel refuses a new `/proc` where the node's own has masked paths.
     var sharesPIDNamespace = false
     var network = StepNetworks.Connection.none(reason: nil)
     /// Whether the process gets a terminal, which the runtime gives to whoever listens for it.

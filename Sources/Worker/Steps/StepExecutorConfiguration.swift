@@ -14,7 +14,7 @@ package struct StepExecutorConfiguration: Sendable {
     /// Off by default, as in BuildKit and Docker: `USER app` followed by `RUN sudo ...` must build (moby/buildkit#745).
     /// A step that starts as root has Docker's whole capability set anyway.
     package var forbidsNewPrivileges: Bool
-    /// Runs steps in the node's PID namespace, like BuildKit's `--oci-worker-no-process-sandbox`. Rootless nodes only.
+    /// Runs steps in the PID namespace of a rootless node, like BuildKit's `--oci-worker-no-process-sandbox`.
     package var sharesPIDNamespace = false
     package var network: StepNetworkSettings
     package var devices: DeviceSettings
