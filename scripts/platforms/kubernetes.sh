@@ -7,8 +7,9 @@ has_pods() { pod_count "$1" && has_members "$1" in_pod peerbuild-0; }
 
 ensure_kubernetes() { [ -d "$work/hosts/kube" ] || scenario "Kubernetes: start the cluster" start_kubernetes; }
 
-# Removes what the previous group has installed.
+# Removes what the previous scenarios have installed.
 reset_kubernetes() {
+    stop_hosts network kube
     in_namespace delete statefulsets,daemonsets,deployments --all --wait=false
     in_namespace delete pods --all --grace-period 1 --wait=false
     kube delete namespace peerbuild --ignore-not-found --timeout 300s
