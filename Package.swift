@@ -223,8 +223,10 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "Admission", "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount",
-                "DockerfileFrontend", "HTTP", "HTTPServing", "ImageComparison", "LivePage", "OCI", "PeerRuntime", "Ports",
-                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Watching", "Worker",
+                "DockerfileFrontend", "HTTP", "HTTPServing", "ImageComparison", "LivePage", "OCI", "PeerRuntime",
+                "Ports",
+                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Watching",
+                "Worker",
                 logging,
                 .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ],

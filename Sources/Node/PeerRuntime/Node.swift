@@ -110,6 +110,10 @@ package final class Node: Sendable {
                 logger.warning("\($0)")
             }, devices: settings.devices)
         configuration.network.dns = settings.dns
+        configuration.sharesPIDNamespace = settings.sharesPIDNamespace && StepExecutor.isRootless
+        if settings.sharesPIDNamespace, !StepExecutor.isRootless {
+            logger.warning("--no-process-sandbox has no effect on a node that runs as root")
+        }
         configuration.limits = settings.stepLimits
         configuration.warn = { logger.warning("\($0)") }
         return try StepExecutor(configuration: configuration, snapshots: stores.snapshots)

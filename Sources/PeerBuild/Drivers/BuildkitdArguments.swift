@@ -10,7 +10,7 @@ struct BuildkitdArguments {
 
     /// Flags that tune parts which a node does not have: those without a value, and those with one.
     private static let idleSwitches: Set<String> = [
-        "rootless", "oci-worker-rootless", "oci-worker-no-process-sandbox", "save-cache-debug",
+        "rootless", "oci-worker-rootless", "save-cache-debug",
     ]
     private static let idleOptions: Set<String> = [
         "debugaddr", "group", "otel-socket-path", "oci-worker-snapshotter", "oci-cni-pool-size",
@@ -56,14 +56,15 @@ struct BuildkitdArguments {
 
     /// False if buildkitd has no such flag without a value.
     private mutating func readSwitch(_ name: String, _ text: String?) -> Bool {
-        guard Self.idleSwitches.contains(name) || ["debug", "trace", "oci-worker-gc", "cdi-disabled"].contains(name)
-        else { return false }
+        let known = ["debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled"]
+        guard Self.idleSwitches.contains(name) || known.contains(name) else { return false }
         guard let isOn = BuildxSyntax.boolean(text ?? "true") else {
             faults.append("--\(name): \"\(text ?? "")\" must be true or false")
             return true
         }
         switch name {
         case "oci-worker-gc": settings.set(.collects, ["\(isOn)"], origin: "--\(name)")
+        case "oci-worker-no-process-sandbox": settings.set(.noProcessSandbox, ["\(isOn)"], origin: "--\(name)")
         case _ where !isOn: break
         case "debug", "trace": settings.set(.logLevel, [name], origin: "--\(name)")
         case "cdi-disabled":

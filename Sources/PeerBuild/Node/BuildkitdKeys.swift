@@ -12,9 +12,9 @@ enum BuildkitdKeys {
     /// Keys and tables for parts that a node does not have.
     static let unsupported: Set<String> = [
         "otel", "system", "cache", "ghacache", "debugAddress", "securityDescriptor", "snapshotter", "rootless",
-        "noProcessSandbox", "cniConfigPath", "cniBinaryPath", "cniPoolSize", "bridgeName", "proxySnapshotterPath",
+        "cniConfigPath", "cniBinaryPath", "cniPoolSize", "bridgeName", "proxySnapshotterPath",
         "defaultCgroupParent", "stargzSnapshotter", "address", "namespace", "runtime", "apparmor-profile", "selinux",
-        "userRemapUnsupported", "tlsconfigdir", "keypair", "dns",
+        "userRemapUnsupported",
     ]
 
     /// Unsupported keys that protect something, by their path; `worker` is the name of the worker table in use.
@@ -35,7 +35,8 @@ enum BuildkitdKeys {
         "labels", "platforms", "gc", "gckeepstorage", "reservedSpace", "maxUsedSpace", "minFreeSpace", "gcpolicy",
         "all", "filters", "keepDuration", "keepBytes", "networkMode", "bridgeSubnet", "binary", "max-parallelism",
         "mirrors", "http", "insecure", "nameservers", "options", "searchDomains", "maxAge", "maxEntries",
-        "dockerfile.v0", "gateway.v0", "allowedRepositories", "gha", "verify", "required",
+        "dockerfile.v0", "gateway.v0", "allowedRepositories", "gha", "verify", "required", "noProcessSandbox",
+        "tlsconfigdir", "keypair",
     ]
     private static let spellings = Dictionary(
         tables.union(unsupported).union(supported).map { ($0.lowercased(), $0) }, uniquingKeysWith: { $1 })

@@ -6,6 +6,7 @@ internal import PeerRuntime
 internal import Ports
 internal import Registry
 internal import Sodium
+internal import Worker
 
 extension NodeConfiguration {
     private static func keys(in file: String) throws -> ClusterKeyRing {
@@ -64,7 +65,10 @@ extension NodeConfiguration {
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges
         parameters.keepLocal(cacheMounts: localCacheMounts)
-        parameters.networkMode = networkMode
+        parameters.sharesPIDNamespace = sharesPIDNamespace
+        // As in BuildKit: the containers that need this flag have no /dev/net/tun either.
+        let usesHostNetwork = networkMode == .automatic && sharesPIDNamespace && StepExecutor.isRootless
+        parameters.networkMode = usesHostNetwork ? .host : networkMode
         parameters.networkRange = networkRange
         parameters.devices = devices
         parameters.disk = disk

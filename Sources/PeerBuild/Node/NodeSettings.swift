@@ -38,6 +38,7 @@ struct NodeSettings: Sendable {
         case seedTimeout = "seed-timeout"
         case placementTimeout = "placement-timeout"
         case noNewPrivileges = "no-new-privileges"
+        case noProcessSandbox = "no-process-sandbox"
         case localCacheMount = "local-cache-mount"
         case networkMode = "network-mode"
         case networkRange = "network-range"

@@ -26,6 +26,8 @@ struct ContainerRun {
     var place: StepPlace?
     /// Mounts to keep from the runtime; nil when there is nothing to hide.
     var hiddenMounts: [String]?
+    /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
+    var sharesPIDNamespace = false
 
     private static let pieceBytes = 64 << 10
     /// Between two attempts to kill what a cancelled step still runs, in milliseconds.
@@ -71,8 +73,9 @@ struct ContainerRun {
 
     private func start(output: Pipe, errors: Pipe) throws(SystemError) -> ChildProcess {
         let null = try FileDescriptor.open("/dev/null", O_RDONLY)
+        let command = ["run", "--bundle", bundle] + (sharesPIDNamespace ? ["--pid-file", pidPath] : [])
         let process = try launch(
-            ["run", "--bundle", bundle, id], log: logPath, input: null, output: output.writing, errors: errors.writing)
+            command + [id], log: logPath, input: null, output: output.writing, errors: errors.writing)
         output.closeWriting()
         errors.closeWriting()
         return process
@@ -92,6 +95,7 @@ struct ContainerRun {
     }
 
     private var logPath: String { "\(bundle)/runtime.log" }
+    private var pidPath: String { "\(bundle)/main.pid" }
 
     /// Passes output on until the runtime has ended, and then what is left of it.
     ///
@@ -113,11 +117,13 @@ struct ContainerRun {
         let processIndex = streams.count
         let cancelIndex = streams.count + 1
         var attempts = 0
+        var background = sharesPIDNamespace ? BackgroundProcesses(pidPath: pidPath) : nil
         while true {
             let isCancelled = requests[cancelIndex].fd < 0
             let timeoutMilliseconds = isCancelled ? Self.killIntervalMilliseconds : monitor.waitMilliseconds
-            let count = poll(&requests, nfds_t(requests.count), timeoutMilliseconds)
-            if count < 0 { continue }
+            let longest = background == nil ? Int32.max : BackgroundProcesses.intervalMilliseconds
+            if poll(&requests, nfds_t(requests.count), min(timeoutMilliseconds, longest)) < 0 { continue }
+            background?.killIfOrphaned(under: process)
             for index in streams.indices where requests[index].revents != 0 {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }
             }
@@ -140,7 +146,7 @@ struct ContainerRun {
                 if attempts == Self.killAttemptsMax { process.kill() }
             }
         }
-        // The container's processes are dead with its pid namespace; what they wrote is still in the pipes.
+        // The container's processes are dead; what they wrote is still in the pipes.
         for index in streams.indices where requests[index].fd >= 0 {
             while hasBytes(streams[index]), forward(streams[index], index + 1, &piece, &log) {}
         }
