@@ -79,9 +79,8 @@ extension NodeSettings {
             for id in result.localCacheMounts where id.isEmpty || id.dropLast().contains("*") {
                 fault(.localCacheMount, id, "must be the id of a cache mount, with * only at its end")
             }
-            (result.seedSeconds, result.placementSeconds) = (
-                secondsOfDay(.seedTimeout), secondsOfDay(.placementTimeout)
-            )
+            result.seedSeconds = secondsOfDay(.seedTimeout)
+            result.placementSeconds = secondsOfDay(.placementTimeout)
             result.join = texts(.join) ?? []
             // A bare name is one with SRV records.
             for seed in result.join where seed.contains(":") || !Self.isDNSName(seed) {
@@ -155,24 +154,8 @@ extension NodeSettings {
             return space
         }
 
-        private mutating func slots(_ key: Key, in range: ClosedRange<Int>) -> Int? {
-            guard let text = text(key) else { return nil }
-            if let slots = Int(text), range.contains(slots) { return slots }
-            fault(key, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
-            return nil
-        }
-
         private mutating func readLimits(_ result: inout NodeConfiguration) {
-            result.slots = slots(.slots, in: NodeConfiguration.slotsRange)
-            // For buildkitd, 0 means no limit.
-            if result.slots == 0, settings.values[.slots]?.origin.hasSuffix("max-parallelism") == true {
-                result.slots = nil
-            }
-            result.spareSlots = slots(.spareSlots, in: NodeConfiguration.slotsRange)
-            // A file that was written for buildkitd means it as a hard limit.
-            if result.spareSlots == nil, settings.values[.slots]?.origin.hasSuffix(".max-parallelism") == true {
-                result.spareSlots = 0
-            }
+            readSlots(&result)
             readDisk(&result.disk)
             readStepLimits(&result)
             if let text = text(.mapBudget) {

@@ -7,6 +7,23 @@ extension NodeSettings.Check {
     /// The OCI runtime needs a few processes and threads itself; Linux has no more pids than the upper bound.
     private static let stepPidsRange: ClosedRange<Int64> = 16...4_194_304
 
+    /// Reads how many steps run at once.
+    mutating func readSlots(_ result: inout NodeConfiguration) {
+        result.slots = slots(.slots)
+        result.spareSlots = slots(.spareSlots)
+        guard settings.values[.slots]?.origin.hasSuffix(".max-parallelism") == true else { return }
+        // A file that was written for buildkitd means it as a hard limit, and 0 as none.
+        if result.slots == 0 { result.slots = nil } else if result.spareSlots == nil { result.spareSlots = 0 }
+    }
+
+    private mutating func slots(_ key: NodeSettings.Key) -> Int? {
+        guard let text = text(key) else { return nil }
+        let range = NodeConfiguration.slotsRange
+        if let slots = Int(text), range.contains(slots) { return slots }
+        fault(key, text, "must be a number from \(range.lowerBound) to \(range.upperBound)")
+        return nil
+    }
+
     /// Reads the limits for steps; 0 turns a limit off.
     mutating func readStepLimits(_ result: inout NodeConfiguration) {
         result.disk.step = diskSpace(.stepDisk)
