@@ -107,7 +107,7 @@ extension EndToEnd {
                 try await Self.expectRefusal(of: readable, saying: [open, "644", "chmod 600"])
 
                 let exposed = try TestNode("b", in: workspace, bind: "0.0.0.0:0", keyFile: nil)
-                try await Self.expectRefusal(of: exposed, saying: ["0.0.0.0:0", "--cluster-key-file"])
+                try await Self.expectRefusal(of: exposed, saying: ["0.0.0.0:0", "--cluster-key-file"], status: 64)
 
                 let first = try TestNode("c", in: workspace, keyFile: key)
                 try await first.start()
@@ -119,10 +119,12 @@ extension EndToEnd {
             }
         }
 
-        private static func expectRefusal(of node: TestNode, saying texts: [String]) async throws {
+        private static func expectRefusal(
+            of node: TestNode, saying texts: [String], status: Int32 = failed
+        ) async throws {
             try node.launch()
             let result = try #require(try await node.process?.end(within: 60))
-            #expect(result.status == failed)
+            #expect(result.status == status)
             for text in texts { #expect(result.errors.contains(text), "\(result.errors)") }
             // Faults of the configuration stand below a heading.
             #expect(result.errors.split(separator: "\n").count <= 2, "\(result.errors)")

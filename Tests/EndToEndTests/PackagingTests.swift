@@ -44,7 +44,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 // The files of a container, as far as the drivers know them.
                 let (etc, run) = (workspace.path + "/etc", workspace.path + "/run")
-                try workspace.write("[worker.oci]\nenabled = true\n[registry]\n", to: "etc/buildkit/buildkitd.toml")
+                try workspace.write("[worker.oci]\ncniPoolSize = 4\n[registry]\n", to: "etc/buildkit/buildkitd.toml")
                 try workspace.write("", to: "run/empty")
                 let files = """
                     cp -a /etc/passwd /etc/resolv.conf /etc/hosts \(etc) && mkdir \(run)/lib && mount --bind \(etc) /etc &&
@@ -77,7 +77,7 @@ extension EndToEnd {
                     try workspace.context("FROM scratch\nCOPY large /\n", ["large": large]),
                 ])
                 let isEqual = try workspace.text(of: workspace.path + "/out/large") == large
-                #expect(isEqual && daemon.errors.contains("worker.oci.enabled has no effect"), "\(daemon.errors)")
+                #expect(isEqual && daemon.errors.contains("worker.oci.cniPoolSize has no effect"), "\(daemon.errors)")
                 daemon.send(SIGTERM)
                 #expect(try await daemon.end().status == 0, "\(daemon.errors)")
             }
