@@ -1,4 +1,5 @@
 internal import Foundation
+internal import RegistryFixtures
 internal import Testing
 
 /// Configuration files and command lines that were written for buildkitd and buildx.
@@ -43,6 +44,29 @@ extension EndToEnd {
                     let expected = isRefused ? "not an allowed gateway source" : "127.0.0.1:1/allowed:latest"
                     #expect(errors.contains(expected), "\(errors)")
                 }
+            }
+        }
+
+        @Test func `a file without a CA gives TLS for any client, but not to a node with a cluster key`() async throws {
+            try await withWorkspace { workspace in
+                let files = try await TestCertificates.make("tls", in: workspace).directory + "/node/"
+                let port = try DockerRegistry.freePort()
+                let tls = "[grpc.tls]\ncert = \"\(files)tls.crt\"\nkey = \"\(files)tls.key\"\n"
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil,
+                    more: ["--config", try workspace.write(tls, to: "a.toml"), "--addr", "tcp://127.0.0.1:\(port)"])
+                try await node.start()
+                let status = [try TestNode.binary(), "status", "--addr", "tcp://localhost:\(port)"]
+                try await workspace.check(status + ["--tlscacert", files + "ca.crt"])
+                #expect(try await workspace.run(status).status != 0)
+
+                let exposed = try workspace.write("[grpc]\naddress = [\"tcp://0.0.0.0:1234\"]\n" + tls, to: "b.toml")
+                let check = [try TestNode.binary(), "node", "--check-config", "--config", exposed]
+                let alone = try await workspace.run(check)
+                #expect(alone.status == 0 && alone.errors.contains("anyone who reaches"), "\(alone)")
+                let key = try await TestCluster.writeKey(in: workspace)
+                let member = try await workspace.run(check + ["--cluster-key-file", key])
+                #expect(member.status == 64 && member.errors.contains("reachable from other machines"), "\(member)")
             }
         }
 

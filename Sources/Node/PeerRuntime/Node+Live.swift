@@ -12,15 +12,6 @@ internal import Worker
 
 /// The node as the live page shows it.
 extension Node: LiveSource {
-    static func live(_ stores: NodeStores, _ peers: PeerParts, _ jobs: Jobs) -> LiveNode {
-        let costs = StepCosts {
-            (try? stores.records.cost(of: CacheKey($0))) ?? 0
-        } holders: { [digests = peers.digests] keys in
-            await digests.holders(of: keys.map { CacheKey($0) })
-        }
-        return LiveNode(root: stores.root, costs: costs, dialer: peers.cluster, jobs: jobs)
-    }
-
     /// Its share of the live page.
     package var live: LiveNode { server.live }
 
@@ -36,5 +27,17 @@ extension Node: LiveSource {
         sight.warnings = await peers.cluster.warnings
         if let lack = executing.fitness.lack { sight.warnings.insert("gets no steps: \(lack)", at: 0) }
         return sight
+    }
+}
+
+extension PeerParts {
+    /// Creates the node's share of the live page.
+    func liveNode(_ stores: NodeStores, _ jobs: Jobs) -> LiveNode {
+        let costs = StepCosts {
+            (try? stores.records.cost(of: CacheKey($0))) ?? 0
+        } holders: { [digests] keys in
+            await digests.holders(of: keys.map { CacheKey($0) })
+        }
+        return LiveNode(root: stores.root, costs: costs, dialer: cluster, jobs: jobs)
     }
 }

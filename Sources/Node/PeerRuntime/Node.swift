@@ -91,7 +91,7 @@ package final class Node: Sendable {
             settings, root.stores, executing, namesNodes: givesSecrets, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
-            live: Self.live(root.stores, peers, jobs),
+            live: peers.liveNode(root.stores, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.spans, logger: logger)

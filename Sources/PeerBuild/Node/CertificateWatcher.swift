@@ -14,7 +14,7 @@ struct CertificateWatcher: Sendable {
 
     /// Call it before the servers read the files, so that no change is missed.
     init(_ files: TLSFiles) {
-        paths = [files.authority, files.certificate, files.key]
+        paths = [files.authority, files.certificate, files.key].compactMap(\.self)
         initial = paths.map { FileManager.default.contents(atPath: $0) }
     }
 
@@ -30,7 +30,10 @@ struct CertificateWatcher: Sendable {
             do {
                 try api.reloadTLS()
                 let texts = current.map { String(decoding: $0 ?? Data(), as: UTF8.self) }
-                try https?.replaceCertificates(authority: texts[0], certificate: texts[1], key: texts[2])
+                // The HTTP port uses TLS only if there is an authority.
+                if texts.count == 3 {
+                    try https?.replaceCertificates(authority: texts[0], certificate: texts[1], key: texts[2])
+                }
                 (loaded, reported) = (current, nil)
                 logger.notice("reloaded the TLS certificates")
             } catch {

@@ -31,7 +31,7 @@ struct HTTPPort {
         }
         let listening = APIAddress.tcp(host: wanted.host, port: wanted.port)
         try APIAddress.checkExposure(
-            [listening], hasTLS: configuration.tls != nil, allowsPlaintext: configuration.isInsecure)
+            [listening], hasTLS: configuration.authenticatesClients, allowsPlaintext: configuration.isInsecure)
         access = listening.isLocal ? .loopback : try configuration.tls.map(Self.access) ?? .everybody
         socket = try Self.open(wanted, mayMove: configuration.http == .usual)
         guard case .tcp(let host, let port) = socket.address else { preconditionFailure("\(socket.address) is no TCP") }
@@ -52,6 +52,7 @@ struct HTTPPort {
     }
 
     private static func access(_ files: TLSFiles) throws -> HTTPServer.Access {
+        guard let authority = files.authority else { return .everybody }
         func text(_ path: String, _ option: String) throws -> String {
             guard let data = FileManager.default.contents(atPath: path) else {
                 throw NodeConfigurationError(faults: ["\(option): \"\(path)\" can't be read"])
@@ -59,7 +60,7 @@ struct HTTPPort {
             return String(decoding: data, as: UTF8.self)
         }
         return .certified(
-            authority: try text(files.authority, "--tlscacert"), certificate: try text(files.certificate, "--tlscert"),
+            authority: try text(authority, "--tlscacert"), certificate: try text(files.certificate, "--tlscert"),
             key: try text(files.key, "--tlskey"))
     }
 

@@ -97,6 +97,8 @@ struct NodeConfiguration: Sendable, Hashable {
     var logFormat = LogFormat.text
     /// TLS of the client API on TCP; all three or none.
     var tls: TLSFiles?
+    /// Whether TCP clients need a certificate.
+    var authenticatesClients: Bool { tls?.authority != nil }
     /// Whether the client API may be served in plain text beyond loopback.
     var isInsecure = false
     /// Keyed by registry host.
@@ -149,9 +151,10 @@ enum ListenAddress: Sendable, Hashable, CustomStringConvertible {
     }
 }
 
-/// PEM files of a mutual-TLS listener.
+/// PEM files of a TLS listener.
 struct TLSFiles: Sendable, Hashable {
-    var authority: String
+    /// Nil if clients are not authenticated.
+    var authority: String?
     var certificate: String
     var key: String
 }

@@ -21,7 +21,7 @@ extension NodeCommand {
         UserDirectories.current?.prepare(for: configuration.apiAddresses)
         do {
             try APIAddress.checkExposure(
-                configuration.apiAddresses, hasTLS: configuration.tls != nil,
+                configuration.apiAddresses, hasTLS: configuration.authenticatesClients,
                 allowsPlaintext: configuration.isInsecure || configuration.toleratesExposedClients)
             let certificates = configuration.tls.map { CertificateWatcher($0) }
             let port = try HTTPPort(configuration)

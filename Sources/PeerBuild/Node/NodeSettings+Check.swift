@@ -287,12 +287,15 @@ extension NodeSettings {
         private mutating func readTLS(_ result: inout NodeConfiguration) {
             result.isInsecure = flag(.insecure)
             let files = [Key.authority, .certificate, .key].map { text($0) }
-            if case let (authority?, certificate?, key?) = (files[0], files[1], files[2]) {
-                result.tls = TLSFiles(authority: authority, certificate: certificate, key: key)
+            // buildkitd.toml may leave out the authority; with flags that is more likely a mistake.
+            if let certificate = files[1], let key = files[2],
+                files[0] != nil || settings.values[.certificate]?.isFromFile == true
+            {
+                result.tls = TLSFiles(authority: files[0], certificate: certificate, key: key)
             } else if files.contains(where: { $0 != nil }) {
                 faults.append("--tlscacert, --tlscert and --tlskey belong together: give all three or none")
             }
-            guard result.tls == nil, !result.isInsecure else { return }
+            guard !result.authenticatesClients, !result.isInsecure else { return }
             for case .tcp(let host, let port) in result.addresses where !Self.isLoopback(host) {
                 if toleratesExposure(of: "tcp://\(host):\(port)", &result) { continue }
                 fault(
@@ -315,7 +318,7 @@ extension NodeSettings {
                 return fault(.http, text, "must be HOST:PORT, such as 127.0.0.1:7980 or 0.0.0.0:7980, or off")
             }
             result.http = .at(host: host, port: port)
-            guard result.tls == nil, !result.isInsecure, !Self.isLoopback(host) else { return }
+            guard !result.authenticatesClients, !result.isInsecure, !Self.isLoopback(host) else { return }
             fault(
                 .http, text, "is reachable from other machines: give --tlscacert, --tlscert and --tlskey, or --insecure"
             )

@@ -11,7 +11,7 @@ extension StepExecutor {
 
     /// Checks the cgroup controllers, the network of steps and the name servers, by using each.
     package func diagnose() async -> [Finding] {
-        async let names = try? await BlockingThread.run { Self.diagnoseNameServers() }
+        async let names = try? await BlockingThread.run { [dns = configuration.network.dns] in Self.diagnose(dns) }
         let cgroups = try? await BlockingThread.run { [self] in diagnoseCgroups() }
         return await [cgroups, diagnoseNetwork(), names].compactMap(\.self)
     }
@@ -52,8 +52,8 @@ extension StepExecutor {
         return finding
     }
 
-    private static func diagnoseNameServers() -> Finding {
-        let servers = ResolverFile.ofTheMachine.nameServers
+    private static func diagnose(_ dns: DNSSettings) -> Finding {
+        let servers = ResolverFile.ofTheMachine.overridden(by: dns).nameServers
         let silent = servers.filter { !answers($0) }
         guard servers.isEmpty || !silent.isEmpty else {
             return Finding(.ok, .dns, "name servers answer: " + servers.joined(separator: ", "))
@@ -64,7 +64,7 @@ extension StepExecutor {
             servers.isEmpty
                 ? "/etc/resolv.conf names no name server"
                 : "name servers do not answer: " + silent.joined(separator: ", "),
-            remedy: "name working servers in /etc/resolv.conf, and allow UDP port 53 to them")
+            remedy: "name working servers in /etc/resolv.conf or in [dns], and allow UDP port 53 to them")
     }
 
     /// Whether the server answers a query for the address of `localhost`, with whatever result (RFC 1035, 4.1).

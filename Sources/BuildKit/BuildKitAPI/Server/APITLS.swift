@@ -1,13 +1,14 @@
 internal import HTTP2
 internal import Synchronization
 
-/// Files for mutual TLS: clients must show a certificate that the authority signed.
+/// The TLS files of the client API.
 package struct APITLS: Sendable, Hashable {
-    package var authority: String
+    /// Clients must show a certificate that this authority signed; nil admits any client.
+    package var authority: String?
     package var certificate: String
     package var key: String
 
-    package init(authority: String, certificate: String, key: String) {
+    package init(authority: String?, certificate: String, key: String) {
         self.authority = authority
         self.certificate = certificate
         self.key = key

@@ -35,7 +35,7 @@ package final class TLSContext: @unchecked Sendable {
     let pointer: OpaquePointer
     let isServer: Bool
 
-    /// A server's: clients must show a certificate that the authority signed.
+    /// A server's: clients must show a certificate that the authority signed; without an authority, none is asked for.
     package static func server(_ files: Files) throws(FileError) -> TLSContext {
         try TLSContext(files, isServer: true)
     }
@@ -52,7 +52,9 @@ package final class TLSContext: @unchecked Sendable {
         pointer = context
         self.isServer = isServer
         SSL_CTX_ctrl(context, SSL_CTRL_SET_MIN_PROTO_VERSION, Int(TLS1_2_VERSION), nil)
-        SSL_CTX_set_verify(context, SSL_VERIFY_PEER | (isServer ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0), nil)
+        if !isServer || files.authority != nil {
+            SSL_CTX_set_verify(context, SSL_VERIFY_PEER | (isServer ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0), nil)
+        }
         if isServer {
             // A client is who it is at each connection: none are resumed.
             SSL_CTX_ctrl(context, SSL_CTRL_SET_SESS_CACHE_MODE, Int(SSL_SESS_CACHE_OFF), nil)
