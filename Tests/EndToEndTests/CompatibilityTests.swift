@@ -17,6 +17,7 @@ extension EndToEnd {
                     binary = "crun"
                     [registry."r.example"]
                     mirrors = ["m.example"]
+                    ca = ["/no/such.pem"]
                     [frontend."gateway.v0"]
                     allowedRepositories = ["127.0.0.1:1/allowed"]
                     """, to: "etc/peerbuild/peerbuild.toml")
@@ -26,6 +27,7 @@ extension EndToEnd {
                 let check = try await workspace.run(
                     launcher + [try TestNode.binary(), "node", "--check-config", "--slots", "3"])
                 #expect(check.status == 0 && check.errors.contains(":4: grpc.debugAddress has no effect"), "\(check)")
+                #expect(check.errors.contains("/no/such.pem, which cannot be read"), "\(check)")
                 for line in ["runtime = crun  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example"] {
                     #expect(check.output.contains(line), "\(check.output)")
                 }
@@ -59,6 +61,9 @@ extension EndToEnd {
                 let status = [try TestNode.binary(), "status", "--addr", "tcp://localhost:\(port)"]
                 try await workspace.check(status + ["--tlscacert", files + "ca.crt"])
                 #expect(try await workspace.run(status).status != 0)
+                let misnamed = try await workspace.run(
+                    status + ["--tlscacert", files + "ca.crt", "--tlsservername", "other"])
+                #expect(misnamed.errors.contains("use a name that the node's certificate has"), "\(misnamed)")
 
                 let exposed = try workspace.write("[grpc]\naddress = [\"tcp://0.0.0.0:1234\"]\n" + tls, to: "b.toml")
                 let check = [try TestNode.binary(), "node", "--check-config", "--config", exposed]

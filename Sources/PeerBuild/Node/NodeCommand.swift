@@ -104,7 +104,11 @@ struct NodeCommand: AsyncParsableCommand {
         let configuration = try settings.configuration(hostName: Self.hostName)
         for remark in configuration.remarks { Terminal.printError("peerbuild: warning: \(remark)") }
         let parameters = try configuration.parameters()
-        let problems = parameters.checkCertificates().filter { $0.status == .error }
+        let findings = parameters.checkCertificates()
+        for finding in findings where finding.status == .warning {
+            Terminal.printError("peerbuild: warning: \(finding.message)")
+        }
+        let problems = findings.filter { $0.status == .error }
         guard problems.isEmpty else { throw NodeConfigurationError(faults: problems.map(\.message)) }
         let files = paths(environment, defaultFiles)
         Terminal.printResult(EffectiveSettings.text(settings, configuration, slots: parameters.slots, files: files))

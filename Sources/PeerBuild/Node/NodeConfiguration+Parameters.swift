@@ -60,7 +60,9 @@ extension NodeConfiguration {
         parameters.dns = dns
         parameters.entitlements = Set(entitlements.map(\.rawValue))
         parameters.frontends = frontends
-        parameters.checkCertificates = { [tls = apiTLS] in tls?.diagnose() ?? [] }
+        parameters.checkCertificates = { [tls = apiTLS, registries] in
+            (tls?.diagnose() ?? []) + registries.sorted { $0.key < $1.key }.flatMap { $1.diagnose(host: $0) }
+        }
         parameters.runtimePath = runtime
         parameters.provenanceDirectory = provenanceDirectory
         parameters.forbidsNewPrivileges = forbidsNewPrivileges
@@ -96,6 +98,16 @@ extension NodeConfiguration {
 }
 
 extension RegistrySettings {
+    /// Warns of certificate files that cannot be read; like buildkitd, a node starts without them.
+    func diagnose(host: String) -> [Finding] {
+        let paths = authorities + keyPairs.flatMap { [$0.certificate, $0.key] } + tlsDirectories
+        return paths.filter { !FileManager.default.isReadableFile(atPath: $0) }.map {
+            Finding(
+                .warning, .certificates, "registry.\"\(host)\" names \($0), which cannot be read",
+                remedy: "correct the path in the configuration file, or create the file")
+        }
+    }
+
     /// The same for the client of registries.
     var host: RegistryHostConfiguration {
         var host = RegistryHostConfiguration(

@@ -104,9 +104,22 @@ extension NodeConnection {
             }
             var text = "\(name) failed at \(address): \(error.message)"
             if case .tcp = address, error.code == .unavailable {
-                text += "; check that this is a node's --addr, not its --bind, and whether it needs --tlscacert"
+                text += "; " + Self.remedy(for: error.message)
             }
             throw CallFailure(text)
         }
+    }
+
+    /// What to check after a TCP connection failed with `message`, in which OpenSSL names TLS alerts and verification errors.
+    private static func remedy(for message: String) -> String {
+        if message.contains("mismatch") {
+            return "use a name that the node's certificate has, in --addr or in --tlsservername"
+        }
+        if ["unknown ca", "bad certificate", "certificate required", "certificate expired"].contains(where: {
+            message.contains($0)
+        }) {
+            return "the node wants a valid client certificate from its own CA; check --tlscert and --tlskey"
+        }
+        return "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert"
     }
 }

@@ -44,6 +44,14 @@ app.kubernetes.io/instance: {{ .Release.Name }}
   {{- $pool := mergeOverwrite (deepCopy (omit $.Values "pools" "coordinators")) $override }}
   {{- $_ := set $pool "name" (eq $name "default" | ternary $.Release.Name (printf "%s-%s" $.Release.Name $name)) }}
   {{- $_ := set $pool "slots" (kindIs "invalid" $pool.slots | ternary "" (toString $pool.slots)) }}
+  {{- /* Kubernetes wants strings here, and Helm would write a large number with an exponent. */}}
+  {{- range $field := list "env" "annotations" "podAnnotations" "podLabels" "nodeSelector" }}
+    {{- $strings := dict }}
+    {{- range $key, $value := get $pool $field | default dict }}
+      {{- $_ := set $strings $key (kindIs "string" $value | ternary $value (toJson $value)) }}
+    {{- end }}
+    {{- $_ := set $pool $field $strings }}
+  {{- end }}
   {{- $_ := set $pool "autoscaled" (ne $pool.autoscaling.type "none") }}
   {{- $_ := set $pool "minimum" ($pool.autoscaled | ternary $pool.autoscaling.minReplicas $pool.replicas) }}
   {{- include "peerbuild.oneOf" (list "kind" $pool.kind "StatefulSet" "DaemonSet") }}
@@ -64,9 +72,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
-{{/* The autoscaler's target for a pool: the given one, else the slots, else the CPU limit rounded up. */}}
+{{/* The autoscaler's target for a pool: the given one, else the slots of the values or of `config`, else the CPU limit rounded up. */}}
 {{- define "peerbuild.stepsPerPod" -}}
-{{- $cpu := dig "limits" "cpu" "" .resources | default "" | toString }}
+{{- $cpu := ((.resources).limits).cpu | default "" | toString }}
+{{- $configured := regexFind "(?m)^[ \t]*(slots|max-parallelism)[ \t]*=[ \t]*[1-9][0-9]*" (.config | default "") | regexFind "[0-9]+" }}
 {{- if hasSuffix "m" $cpu }}{{ $cpu = divf (trimSuffix "m" $cpu) 1000 }}{{ end }}
-{{- coalesce .autoscaling.stepsPerPod .slots $cpu | required "autoscaling needs resources.limits.cpu, slots or autoscaling.stepsPerPod" | ceil | int }}
+{{- coalesce .autoscaling.stepsPerPod .slots $configured $cpu | required "autoscaling needs resources.limits.cpu, slots or autoscaling.stepsPerPod" | ceil | int }}
 {{- end }}
