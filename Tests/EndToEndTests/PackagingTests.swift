@@ -55,8 +55,8 @@ extension EndToEnd {
                         atPath: workspace.path + "/" + name, withDestinationPath: try TestNode.binary())
                 }
                 let daemon = try workspace.start([
-                    "unshare", "--mount", "sh", "-c", files, "sh", workspace.path + "/buildkitd",
-                    "--allow-insecure-entitlement=network.host",
+                    "unshare", "--mount", "sh", "-c", files, "sh", "env", "-u", "PEERBUILD_CONFIG",
+                    workspace.path + "/buildkitd", "--allow-insecure-entitlement=network.host",
                 ])
                 try await eventually("the builder serves", state: { daemon.errors }) {
                     daemon.errors.contains("serves")
