@@ -26,8 +26,10 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
         }
         process.executableURL = URL(fileURLWithPath: program.hasPrefix("/") ? program : "/usr/bin/env")
         process.arguments = program.hasPrefix("/") ? Array(arguments.dropFirst()) : arguments
-        // The machine's own node may have a configuration file.
-        let inherited = ProcessInfo.processInfo.environment.merging(["PEERBUILD_CONFIG": ""]) { $1 }
+        // The machine's own node may have a configuration file. Older executables, which tests compare with, refuse "".
+        var inherited = ProcessInfo.processInfo.environment
+        inherited["PEERBUILD_CONFIG"] =
+            FileManager.default.fileExists(atPath: "/etc/peerbuild/peerbuild.toml") ? "" : nil
         process.environment = inherited.merging(environment) { $1 }
         process.standardInput = FileHandle.nullDevice
         let outputHandle = try FileHandle(forWritingTo: URL(fileURLWithPath: outputFile))
