@@ -1,5 +1,5 @@
 internal import CLinux
-internal import ClientProtocol
+internal import Protos
 internal import FileSync
 internal import Foundation
 internal import Glibc

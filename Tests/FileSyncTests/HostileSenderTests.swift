@@ -1,4 +1,4 @@
-internal import ClientProtocol
+internal import Protos
 internal import FileSync
 internal import Foundation
 internal import Glibc

@@ -1,6 +1,6 @@
 import ClusterModel
 import OCI
-import Ports
+import Interfaces
 import Testing
 
 @testable import History

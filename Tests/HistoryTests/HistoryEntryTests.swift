@@ -1,7 +1,7 @@
 import ClusterModel
 import History
 import OCI
-import Ports
+import Interfaces
 import Testing
 
 struct HistoryEntryTests {

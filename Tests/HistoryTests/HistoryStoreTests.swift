@@ -2,7 +2,7 @@ import ContentStore
 import Foundation
 import Logging
 import OCI
-import Ports
+import Interfaces
 import Testing
 
 @testable import History

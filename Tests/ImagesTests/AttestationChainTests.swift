@@ -1,6 +1,6 @@
 import Foundation
 import OCI
-import Ports
+import Interfaces
 import Registry
 import RegistryFixtures
 import Testing

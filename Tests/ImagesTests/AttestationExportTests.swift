@@ -2,7 +2,7 @@ import ClusterModel
 import ContentStore
 import Foundation
 import OCI
-import Ports
+import Interfaces
 import RegistryFixtures
 import Testing
 

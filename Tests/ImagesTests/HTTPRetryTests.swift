@@ -1,6 +1,6 @@
 import ContentStore
 import Foundation
-import Ports
+import Interfaces
 import RegistryFixtures
 import Synchronization
 import Testing

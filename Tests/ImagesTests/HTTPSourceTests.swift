@@ -1,7 +1,7 @@
 import ContentStore
 import Foundation
 import OCI
-import Ports
+import Interfaces
 import RegistryFixtures
 import Snapshots
 import Synchronization

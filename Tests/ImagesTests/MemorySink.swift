@@ -1,6 +1,6 @@
 import Foundation
 import OCI
-import Ports
+import Interfaces
 
 /// Collects what an exporter writes.
 actor MemorySink: ByteSink {

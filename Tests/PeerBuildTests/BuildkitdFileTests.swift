@@ -1,7 +1,7 @@
 internal import ArgumentParser
-internal import DiskAccount
+internal import GarbageCollection
 internal import Foundation
-internal import Ports
+internal import Interfaces
 internal import Testing
 internal import Worker
 

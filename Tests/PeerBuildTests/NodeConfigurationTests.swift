@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import DiskAccount
+internal import GarbageCollection
 internal import Foundation
 internal import HTTP
 internal import OCI

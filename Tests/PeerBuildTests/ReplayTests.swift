@@ -1,7 +1,7 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
-internal import ImageComparison
+internal import ImageDiff
 internal import OCI
 internal import Provenance
 internal import Testing

@@ -1,5 +1,5 @@
-internal import BuildClient
-internal import ClientProtocol
+internal import Client
+internal import Protos
 internal import SwiftProtobuf
 internal import Testing
 

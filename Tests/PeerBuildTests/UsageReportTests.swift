@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import ClientProtocol
+internal import Protos
 internal import SwiftProtobuf
 internal import Testing
 

@@ -1,5 +1,5 @@
 import OCI
-import Ports
+import Interfaces
 import Registry
 import RegistryFixtures
 import Synchronization

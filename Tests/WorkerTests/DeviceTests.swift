@@ -1,6 +1,6 @@
 import Foundation
 import LLB
-import Ports
+import Interfaces
 import Testing
 
 @testable import Worker

@@ -1,5 +1,5 @@
 import Foundation
-import Ports
+import Interfaces
 import Synchronization
 import Testing
 

@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import Foundation
 internal import LLB
 internal import OCI
-internal import Ports
+internal import Interfaces
 internal import Snapshots
 internal import Synchronization
 internal import Transfer

@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import LLB
-internal import Ports
+internal import Interfaces
 internal import Testing
 
 @testable internal import Worker

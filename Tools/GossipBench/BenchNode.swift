@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import Gossip
-internal import GossipShell
+internal import Cluster
 internal import Logging
 internal import Sodium
 internal import UVLoop

@@ -4,7 +4,7 @@ internal import ContentStore
 internal import Foundation
 internal import Glibc
 internal import OCI
-internal import Records
+internal import CacheRecords
 internal import Snapshots
 
 /// Fills the root directory of a node that does not run with results of builds that never were: layers of one small file,

@@ -1,4 +1,4 @@
-package import Ports
+package import Interfaces
 
 /// The history knows where builds run: only its home has the entry of a build that has not ended.
 extension ClusterHistory: ClusterBuilds {

@@ -3,8 +3,8 @@ internal import ContentStore
 internal import Gossip
 package import Logging
 package import OCI
-package import Peers
-package import Ports
+package import Cluster
+package import Interfaces
 internal import Synchronization
 internal import Tasks
 

@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Gossip
-internal import Peers
-internal import Ports
+internal import Cluster
+internal import Interfaces
 
 /// What all live nodes know of builds: one question to each of them serves everybody who wants to know it at that time.
 actor ClusterOutlines {

@@ -1,5 +1,5 @@
 internal import ClusterModel
-internal import Ports
+internal import Interfaces
 
 /// What a node has to do about its records, now that it knows what the other live nodes have.
 struct CopyCheck: Hashable {

@@ -1,6 +1,6 @@
 package import ClusterModel
 internal import OCI
-package import Ports
+package import Interfaces
 
 /// The form of an entry on disk and between nodes.
 extension HistoryEntry {

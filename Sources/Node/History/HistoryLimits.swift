@@ -1,4 +1,4 @@
-package import Ports
+package import Interfaces
 
 /// How long records of builds are kept.
 ///

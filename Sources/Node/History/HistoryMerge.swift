@@ -1,4 +1,4 @@
-package import Ports
+package import Interfaces
 
 /// What several nodes know of the same builds, as one list.
 package enum HistoryMerge {

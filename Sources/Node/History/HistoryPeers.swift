@@ -3,8 +3,8 @@ internal import ContentStore
 internal import Gossip
 internal import Logging
 internal import OCI
-internal import Peers
-internal import Ports
+internal import Cluster
+internal import Interfaces
 internal import Tasks
 
 /// What a node asks of other nodes about the history; nodes of versions without one are passed over.

@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import OCI
-internal import Ports
+internal import Interfaces
 
 /// What a node asks another one about the history: the first message on a stream of the service.
 enum HistoryRequest: Hashable, Sendable {

@@ -1,8 +1,8 @@
 package import ClusterModel
 internal import ContentStore
 internal import OCI
-internal import Peers
-internal import Ports
+internal import Cluster
+internal import Interfaces
 internal import Tasks
 
 /// Answers what other nodes ask about the history; only from what is here, so that no question goes in circles.

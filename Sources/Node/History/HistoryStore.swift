@@ -3,7 +3,7 @@ internal import Files
 internal import Glibc
 package import Logging
 internal import OCI
-package import Ports
+package import Interfaces
 internal import Synchronization
 
 /// The records of builds that this node keeps, and their blobs: `builds/` and `blobs/` below its root.

@@ -1,4 +1,4 @@
-internal import Ports
+internal import Interfaces
 
 /// This node's part in the running builds of the cluster.
 package struct OwnHome: Sendable {

@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
 
 /// `peerbuild attach`.

@@ -1,4 +1,4 @@
-internal import BuildClient
+internal import Client
 internal import DockerfileFrontend
 internal import Foundation
 internal import OCI

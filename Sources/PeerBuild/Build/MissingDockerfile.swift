@@ -1,4 +1,4 @@
-internal import BuildClient
+internal import Client
 internal import Foundation
 
 /// A context without a Dockerfile, where no flag names another one.

@@ -1,4 +1,4 @@
-internal import BuildClient
+internal import Client
 
 /// `--output`, `--push`, `--load`, `--tag` and `--annotation` as exporters.
 struct OutputFlags {

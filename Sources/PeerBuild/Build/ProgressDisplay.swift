@@ -1,4 +1,4 @@
-internal import BuildClient
+internal import Client
 internal import Foundation
 
 /// Writes a build's progress as it comes, and redraws it ten times a second while it runs.

@@ -1,11 +1,11 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 internal import Foundation
 internal import Glibc
-internal import ImageComparison
+internal import ImageDiff
 internal import Logging
 internal import OCI
-internal import Ports
+internal import Interfaces
 internal import Provenance
 internal import Registry
 

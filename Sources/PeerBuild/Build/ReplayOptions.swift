@@ -1,5 +1,5 @@
 internal import ArgumentParser
-internal import BuildClient
+internal import Client
 
 /// Flags of `peerbuild replay`; those that `build` has too mean the same.
 struct ReplayOptions: ParsableArguments {

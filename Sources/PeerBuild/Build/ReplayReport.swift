@@ -1,4 +1,4 @@
-internal import ImageComparison
+internal import ImageDiff
 internal import Provenance
 
 /// What came of building an image again, in words.

@@ -1,4 +1,4 @@
-internal import BuildClient
+internal import Client
 internal import Foundation
 internal import Rootless
 internal import TraceExport

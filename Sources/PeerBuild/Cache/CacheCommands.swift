@@ -1,7 +1,7 @@
 internal import ArgumentParser
-internal import BuildClient
-internal import ClientProtocol
-internal import DiskAccount
+internal import Client
+internal import Protos
+internal import GarbageCollection
 
 /// `peerbuild du`.
 struct DiskUsageCommand: AsyncParsableCommand {

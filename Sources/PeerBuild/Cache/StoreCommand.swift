@@ -1,6 +1,6 @@
 internal import ArgumentParser
 internal import OCI
-internal import PeerRuntime
+internal import Daemon
 internal import Rootless
 
 /// `peerbuild store`.

@@ -1,5 +1,5 @@
-internal import BuildClient
-internal import ClientProtocol
+internal import Client
+internal import Protos
 internal import Foundation
 
 /// What nodes have said of their caches, by node and in sum.

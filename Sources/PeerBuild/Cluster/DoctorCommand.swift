@@ -1,11 +1,11 @@
 internal import ArgumentParser
-internal import BuildClient
-internal import BuildKitAPI
-internal import ClientProtocol
+internal import Client
+internal import ControlAPI
+internal import Protos
 internal import Foundation
 internal import Logging
-internal import PeerRuntime
-internal import Ports
+internal import Daemon
+internal import Interfaces
 internal import Rootless
 
 /// `peerbuild doctor`.

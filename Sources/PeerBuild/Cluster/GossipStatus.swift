@@ -1,4 +1,4 @@
-internal import ClientProtocol
+internal import Protos
 
 /// The `gossip` object of `status --format json`: counters by level, and what is not a number beside them.
 struct GossipStatus: Codable, Hashable {

@@ -1,6 +1,6 @@
 internal import ArgumentParser
-internal import BuildClient
-internal import ClientProtocol
+internal import Client
+internal import Protos
 internal import Synchronization
 
 /// `peerbuild drain`: makes a node ready to stop.

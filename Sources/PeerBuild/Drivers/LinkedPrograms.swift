@@ -1,6 +1,6 @@
 internal import ArgumentParser
-internal import BuildClient
-internal import BuildKitAPI
+internal import Client
+internal import ControlAPI
 internal import Foundation
 
 /// What the executable does when a link named `buildkitd` or `buildctl` starts it.

@@ -1,4 +1,4 @@
-internal import DiskAccount
+internal import GarbageCollection
 internal import Foundation
 internal import HTTP
 internal import Registry

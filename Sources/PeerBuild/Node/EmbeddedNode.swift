@@ -1,9 +1,9 @@
-internal import BuildKitAPI
+internal import ControlAPI
 internal import ClusterModel
 internal import Foundation
 internal import Logging
 internal import OCI
-internal import PeerRuntime
+internal import Daemon
 internal import Sodium
 
 /// A node inside the process of one command, for a first build without a daemon.

@@ -1,11 +1,10 @@
-internal import BuildKitAPI
+internal import ControlAPI
 internal import ClusterModel
 internal import Foundation
 internal import HTTPServing
-internal import LivePage
+internal import Dashboard
 internal import Logging
-internal import PeerRuntime
-internal import Watching
+internal import Daemon
 
 /// A node's HTTP port.
 ///

@@ -1,9 +1,9 @@
 internal import ArgumentParser
-internal import BuildKitAPI
+internal import ControlAPI
 internal import Foundation
 internal import Glibc
-internal import PeerRuntime
-internal import Ports
+internal import Daemon
+internal import Interfaces
 internal import Rootless
 
 /// `peerbuild node`.

@@ -1,9 +1,9 @@
-internal import BuildKitAPI
+internal import ControlAPI
 internal import ClusterModel
 internal import Foundation
 internal import OCI
-internal import PeerRuntime
-internal import Ports
+internal import Daemon
+internal import Interfaces
 internal import Registry
 internal import Sodium
 internal import Worker

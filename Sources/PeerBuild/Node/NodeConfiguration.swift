@@ -1,7 +1,7 @@
-internal import DiskAccount
+internal import GarbageCollection
 internal import HTTP
 internal import OCI
-internal import Ports
+internal import Interfaces
 internal import Registry
 internal import Rootless
 internal import Worker

@@ -1,11 +1,11 @@
 internal import Admission
-internal import BuildKitAPI
-internal import DiskAccount
+internal import ControlAPI
+internal import GarbageCollection
 internal import Foundation
 internal import HTTPServing
-internal import LivePage
+internal import Dashboard
 internal import Logging
-internal import PeerRuntime
+internal import Daemon
 internal import Rootless
 
 extension NodeCommand {

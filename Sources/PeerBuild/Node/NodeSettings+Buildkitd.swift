@@ -1,5 +1,5 @@
 internal import OCI
-internal import Ports
+internal import Interfaces
 internal import Worker
 
 extension NodeSettings.Check {

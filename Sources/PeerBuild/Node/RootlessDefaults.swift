@@ -1,4 +1,4 @@
-internal import BuildKitAPI
+internal import ControlAPI
 internal import Foundation
 internal import Rootless
 

@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
 internal import PathPatterns
-internal import Ports
+internal import Interfaces
 
 /// Reads files of a container's mount while its processes may change them; no path or link in it leads out.
 struct ContainerFiles {

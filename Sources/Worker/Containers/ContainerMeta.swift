@@ -1,5 +1,5 @@
 internal import LLB
-internal import Ports
+internal import Interfaces
 
 /// What a process in a container gets that its client did not say.
 enum ContainerMeta {

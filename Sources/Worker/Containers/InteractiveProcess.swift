@@ -1,5 +1,5 @@
 internal import Files
-internal import Ports
+internal import Interfaces
 internal import Synchronization
 internal import Tasks
 

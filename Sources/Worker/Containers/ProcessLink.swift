@@ -1,6 +1,6 @@
 internal import Files
 internal import Glibc
-internal import Ports
+internal import Interfaces
 internal import Processes
 internal import Synchronization
 

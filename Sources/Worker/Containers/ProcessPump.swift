@@ -1,7 +1,7 @@
 internal import CLinux
 internal import Files
 internal import Glibc
-internal import Ports
+internal import Interfaces
 internal import Processes
 
 /// Carries bytes, signals and sizes between a process in a container and its client until its runtime has ended.

@@ -1,7 +1,7 @@
 internal import CLinux
 internal import Files
 internal import Glibc
-internal import Ports
+internal import Interfaces
 internal import Processes
 internal import Synchronization
 

@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
 internal import LLB
-package import Ports
+package import Interfaces
 internal import Processes
 internal import Synchronization
 internal import Tasks

@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Files
 internal import LLB
-package import Ports
+package import Interfaces
 internal import Processes
 internal import Tasks
 

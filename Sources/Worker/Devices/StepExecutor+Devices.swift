@@ -1,5 +1,5 @@
 package import LLB
-internal import Ports
+internal import Interfaces
 
 extension StepExecutor {
     /// Finds out whether a step gets its devices here, before anything is brought here for it.

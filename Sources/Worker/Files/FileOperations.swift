@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Glibc
 package import LLB
-package import Ports
+package import Interfaces
 package import Snapshots
 internal import Tasks
 

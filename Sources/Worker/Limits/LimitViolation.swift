@@ -1,4 +1,4 @@
-package import Ports
+package import Interfaces
 
 /// A limit of the node or the build that a step or a container has exceeded.
 package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {

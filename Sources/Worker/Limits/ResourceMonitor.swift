@@ -1,4 +1,4 @@
-internal import Ports
+internal import Interfaces
 
 /// Checks a running container against the node's limits.
 ///

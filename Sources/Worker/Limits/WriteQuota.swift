@@ -1,6 +1,6 @@
 internal import Files
 internal import Glibc
-internal import Ports
+internal import Interfaces
 internal import Synchronization
 
 /// Counts the bytes that a file operation writes, and stops it at the step disk limit.

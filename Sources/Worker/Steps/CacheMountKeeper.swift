@@ -1,4 +1,4 @@
-package import Ports
+package import Interfaces
 package import Transfer
 
 /// One step's use of one cache mount.

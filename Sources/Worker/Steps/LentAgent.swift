@@ -1,7 +1,7 @@
 internal import Files
 internal import Foundation
 internal import Glibc
-package import Ports
+package import Interfaces
 internal import Processes
 internal import Tasks
 

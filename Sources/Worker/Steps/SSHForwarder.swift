@@ -1,6 +1,6 @@
 internal import Files
 internal import Glibc
-internal import Ports
+internal import Interfaces
 internal import Tasks
 
 /// A Unix socket in a step whose connections lead to an SSH agent of the client.

@@ -3,7 +3,7 @@ package import Files
 internal import Glibc
 internal import LLB
 internal import OCI
-internal import Ports
+internal import Interfaces
 internal import Snapshots
 internal import Tasks
 internal import Transfer

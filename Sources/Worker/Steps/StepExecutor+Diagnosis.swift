@@ -1,7 +1,7 @@
 internal import Files
 internal import Glibc
 internal import LLB
-package import Ports
+package import Interfaces
 internal import Tasks
 
 /// The checks of `peerbuild doctor` that concern the machine on which steps run.

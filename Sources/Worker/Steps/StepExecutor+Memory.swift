@@ -1,6 +1,6 @@
 internal import Files
 internal import LLB
-internal import Ports
+internal import Interfaces
 
 /// The cgroups in which steps are measured and limited.
 extension StepExecutor {

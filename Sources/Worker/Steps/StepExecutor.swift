@@ -2,7 +2,7 @@ package import ClusterModel
 internal import Files
 internal import Glibc
 package import LLB
-package import Ports
+package import Interfaces
 internal import Processes
 package import Snapshots
 internal import Synchronization

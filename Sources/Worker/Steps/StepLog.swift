@@ -1,5 +1,5 @@
 internal import Foundation
-internal import Ports
+internal import Interfaces
 
 /// How much output of a step is passed on, for each of its two streams.
 struct StepLogLimits: Sendable {

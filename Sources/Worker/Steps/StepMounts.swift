@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import LLB
-internal import Ports
+internal import Interfaces
 internal import Snapshots
 
 /// Everything that a step mounts: made before it runs, turned into outputs or thrown away after.

@@ -4,7 +4,7 @@ internal import Files
 internal import Glibc
 internal import LLB
 package import OCI
-internal import Ports
+internal import Interfaces
 package import Snapshots
 internal import Synchronization
 internal import Tasks

@@ -1,5 +1,5 @@
-internal import BuildClient
-internal import ClientProtocol
+internal import Client
+internal import Protos
 internal import Foundation
 internal import GRPCCore
 internal import Provenance

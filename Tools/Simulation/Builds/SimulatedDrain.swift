@@ -1,6 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
-internal import DiskAccount
+internal import GarbageCollection
 internal import Solver
 
 /// A node's way out of the cluster: it stands in for `NodeDrain`, `CopyGiver` and `CopyTaker`, and stops the node at its end.

@@ -1,8 +1,8 @@
 internal import CacheMap
 internal import ClusterModel
-internal import DiskAccount
+internal import GarbageCollection
 internal import OCI
-internal import Ports
+internal import Interfaces
 internal import Solver
 
 /// The layers and records of a node: it stands in for `RecordIndex`, `LayerFetcher` and `DiskKeeper`.

@@ -1,0 +1,70 @@
+internal import Protos
+internal import GRPCCore
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// A build of any client at any node of a cluster, by its reference.
+package struct AttachedBuild: Sendable {
+    private let reference: String
+
+    package init(reference: String) { self.reference = reference }
+
+    /// Shows the build from its beginning to its end, by the next address when a node dies; `notice` gets lines for the user.
+    ///
+    /// Cancelling the task leaves the build as it is.
+    ///
+    /// - Returns: the digests of the images that it exported.
+    /// - Throws: `BuildFailure` when the build failed or was cancelled; `CallFailure` when no node knows its end;
+    ///   `UnreachableError` when no node answers.
+    package func follow(
+        atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, notice: @escaping @Sendable (String) -> Void,
+        report: @escaping @Sendable (ProgressUpdate) async -> Void
+    ) async throws -> [String] {
+        let wasRunning = Atomic(false)
+        let end = try await BuildRun.inTurns(at: addresses, tls: tls) { address, _ in
+            notice("the node at \(address) is gone; the next one shows the build")
+        } _: { connection in
+            let request = Peerbuild_V1_AttachRequest.with {
+                $0.ref = reference
+                $0.wasRunning = wasRunning.load(ordering: .relaxed)
+            }
+            return try await connection.call("attach") {
+                try await Self.events(of: request, on: connection) { event in
+                    wasRunning.store(true, ordering: .relaxed)
+                    if case .notice(let text) = event.event { return notice(text) }
+                    await report(ProgressUpdate(event.status))
+                }
+            }
+        }
+        guard !end.hasError else { throw BuildFailure(end.error) }
+        return end.images
+    }
+
+    /// Cancels the build, and returns when it has ended.
+    ///
+    /// - Throws: `CallFailure` when it has ended otherwise, or no node knows it.
+    package func cancel(on connection: NodeConnection) async throws {
+        _ = try await connection.call("cancel") {
+            try await Peerbuild_V1_Builds.Client(wrapping: connection.client)
+                .cancel(.with { $0.ref = reference }, options: NodeConnection.options)
+        }
+    }
+
+    private static func events(
+        of request: Peerbuild_V1_AttachRequest, on connection: NodeConnection,
+        _ show: @escaping @Sendable (Peerbuild_V1_AttachEvent) async -> Void
+    ) async throws -> Peerbuild_V1_AttachEvent.End {
+        let client = Peerbuild_V1_Builds.Client(wrapping: connection.client)
+        do {
+            return try await client.attach(request, options: NodeConnection.options) { response in
+                for try await event in response.messages {
+                    if case .end(let end) = event.event { return end }
+                    await show(event)
+                }
+                throw RPCError(code: .unavailable, message: "the node did not say how the build ended")
+            }
+        } catch let error as RPCError where error.code == .unavailable {
+            throw UnreachableError(failures: [.init(address: connection.address, reason: error.message)])
+        }
+    }
+}

@@ -1,0 +1,164 @@
+package import Protos
+internal import Foundation
+package import GRPCCore
+package import GRPCTransport
+
+/// A connection to one node (or buildkitd) for the length of one command.
+package struct NodeConnection: Sendable {
+    package typealias Transport = HTTP2ClientTransport
+
+    /// BuildKit allows messages of this size in both directions.
+    package static let messageBytesMax = 16 * 1_024 * 1_024
+    /// Seconds that one address has to accept a connection.
+    private static let connectSecondsMax = 5
+    /// Flow-control window of the connection and of each call.
+    private static let windowBytes = 8 << 20
+
+    package let address: NodeAddress
+    package let client: GRPCClient<Transport>
+    let transport: Transport
+
+    package var control: Moby_Buildkit_V1_Control.Client<Transport> { .init(wrapping: client) }
+    package var bridge: Moby_Buildkit_V1_Frontend_LLBBridge.Client<Transport> { .init(wrapping: client) }
+    package var cluster: Peerbuild_V1_Cluster.Client<Transport> { .init(wrapping: client) }
+
+    package static var options: CallOptions {
+        var options = CallOptions.defaults
+        options.maxResponseMessageBytes = messageBytesMax
+        return options
+    }
+
+    /// PEM files for mutual TLS on `tcp://` addresses.
+    package struct TLS: Sendable, Hashable {
+        package var authority: String?
+        package var certificate: String?
+        package var key: String?
+        /// Name that the certificate must carry; nil means the address's host.
+        package var serverName: String?
+
+        package init(
+            authority: String? = nil, certificate: String? = nil, key: String? = nil, serverName: String? = nil
+        ) {
+            self.authority = authority
+            self.certificate = certificate
+            self.key = key
+            self.serverName = serverName
+        }
+    }
+
+    /// Connects to the first address that accepts, runs `body` and disconnects.
+    ///
+    /// Throws `UnreachableError` when nobody listens at any of them, and when `body` makes a call after the connection has ended.
+    package static func with<Result: Sendable>(
+        anyOf addresses: [NodeAddress], tls: TLS? = nil, _ body: @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
+        let context = try tls.map { tls throws(CallFailure) in try tls.context() }
+        let (address, socket) = try await connect(anyOf: addresses)
+        let transport = Self.transport(over: socket, to: address, tls, context)
+        do {
+            return try await withGRPCClient(transport: transport) { client in
+                try await body(NodeConnection(address: address, client: client, transport: transport))
+            }
+        } catch let error as RuntimeError where error.code == .clientIsStopped {
+            // grpc-swift 2.4 fails calls under way with `unavailable`, and later ones with this error of another type.
+            throw UnreachableError(endedAt: address)
+        }
+    }
+
+    /// The first address that accepts a connection.
+    package static func firstListening(_ addresses: [NodeAddress]) async throws -> NodeAddress {
+        let (address, socket) = try await connect(anyOf: addresses)
+        socket.close()
+        return address
+    }
+
+    private static func connect(anyOf addresses: [NodeAddress]) async throws -> (NodeAddress, Socket) {
+        let watch = try SocketWatch()
+        let limit = Duration.seconds(connectSecondsMax)
+        var failures: [UnreachableError.Failure] = []
+        for address in addresses {
+            do {
+                switch address {
+                case .unix(let path):
+                    return (address, try await Socket.connect(path: path, within: limit, on: watch))
+                case .tcp(let host, let port):
+                    return (
+                        address,
+                        try await Socket.connect(host: host, port: UInt16(clamping: port), within: limit, on: watch)
+                    )
+                }
+            } catch {
+                let isDenied = (error as? SocketError)?.number == EACCES
+                failures.append(UnreachableError.Failure(address: address, reason: reason(error), isDenied: isDenied))
+            }
+        }
+        throw UnreachableError(failures: failures)
+    }
+
+    private static func reason(_ error: any Error) -> String {
+        guard let error = error as? SocketError else { return "\(error)" }
+        return error.isTimeout ? "no answer within \(connectSecondsMax) s" : error.reason
+    }
+
+    private static func transport(
+        over socket: Socket, to address: NodeAddress, _ tls: TLS?, _ context: TLSContext?
+    ) -> Transport {
+        var limits = HTTP2Limits()
+        limits.windowBytes = windowBytes
+        limits.messageBytesMax = messageBytesMax
+        return switch address {
+        case .unix: Transport(socket, tls: nil, authority: "localhost", limits: limits)
+        case .tcp(let host, _): Transport(socket, tls: context, authority: tls?.serverName ?? host, limits: limits)
+        }
+    }
+}
+
+extension NodeConnection.TLS {
+    /// Reads the files.
+    fileprivate func context() throws(CallFailure) -> TLSContext {
+        do throws(TLSContext.FileError) {
+            return try TLSContext.client(.init(authority: authority, certificate: certificate, key: key))
+        } catch {
+            let option =
+                switch error.part {
+                case .authority: "--tlscacert"
+                case .certificate: "--tlscert"
+                case .key: "--tlskey"
+                }
+            throw CallFailure("\(option) '\(error.path)': \(error.reason)")
+        }
+    }
+}
+
+/// Nobody listens at any of the addresses.
+package struct UnreachableError: Error, Sendable, CustomStringConvertible {
+    package struct Failure: Sendable {
+        package let address: NodeAddress
+        package let reason: String
+        /// Whether the system keeps this user from the socket; a node may well be there.
+        package var isDenied = false
+    }
+
+    package let failures: [Failure]
+
+    package var description: String {
+        if case .unix(let path) = failures.first(where: \.isDenied)?.address {
+            let group = (try? FileManager.default.attributesOfItem(atPath: path))?[.groupOwnerAccountName] as? String
+            let remedy =
+                group.flatMap {
+                    $0 == "root" ? nil : "join its group with `sudo usermod -aG \($0) $USER` and log in anew"
+                }
+                ?? "have the socket and its directory given to a group of yours (chgrp)"
+            return "you have no permission to use the node's socket \(path); run the command with sudo, or \(remedy)"
+        }
+        return "no node reachable: " + failures.map { "\($0.address) (\($0.reason))" }.joined(separator: ", ")
+            + "; start one with `peerbuild node`, or name another with --addr or PEERBUILD_HOST"
+    }
+}
+
+extension UnreachableError {
+    /// A call was made after the connection had ended.
+    init(endedAt address: NodeAddress) {
+        self.init(failures: [Failure(address: address, reason: "the connection has ended")])
+    }
+}

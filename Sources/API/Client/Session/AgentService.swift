@@ -1,0 +1,52 @@
+internal import Protos
+internal import Foundation
+internal import GRPCCore
+internal import GRPCTransport
+
+/// Forwards connections to the user's SSH agents (`SSH.ForwardAgent`).
+struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
+    /// Sockets by id; `default` is what a step without an id gets.
+    let agents: [String: String]
+
+    /// How long an agent may take to accept a connection.
+    private static let connectPatience = Duration.seconds(5)
+
+    private func socket(_ id: String) throws -> String {
+        let name = id.isEmpty ? "default" : id
+        guard let path = agents[name] else {
+            throw RPCError(code: .notFound, message: "no SSH agent \(name); give one with --ssh \(name)")
+        }
+        return path
+    }
+
+    func checkAgent(
+        request: ServerRequest<Moby_Sshforward_V1_CheckAgentRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Sshforward_V1_CheckAgentResponse> {
+        _ = try socket(request.message.id)
+        return ServerResponse(message: Moby_Sshforward_V1_CheckAgentResponse())
+    }
+
+    func forwardAgent(
+        request: StreamingServerRequest<Moby_Sshforward_V1_BytesMessage>, context: ServerContext
+    ) async throws -> StreamingServerResponse<Moby_Sshforward_V1_BytesMessage> {
+        let path = try socket(request.metadata.values("buildkit.ssh.id").first ?? "")
+        return StreamingServerResponse { writer in
+            let agent = try await Socket.connect(path: path, within: Self.connectPatience, on: try SocketWatch())
+            defer { agent.close() }
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                group.addTask {
+                    // When the step has closed its end, an agent answers nothing any more.
+                    defer { agent.close() }
+                    for try await message in request.messages { try await agent.write([UInt8](message.data)) }
+                }
+                while let bytes = try await agent.read() {
+                    var message = Moby_Sshforward_V1_BytesMessage()
+                    message.data = Data(bytes)
+                    try await writer.write(message)
+                }
+                group.cancelAll()
+            }
+            return [:]
+        }
+    }
+}

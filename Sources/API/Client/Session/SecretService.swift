@@ -1,0 +1,34 @@
+internal import Protos
+internal import Foundation
+internal import GRPCCore
+
+/// Hands the build's secrets to the node that needs them (`Secrets.GetSecret`).
+struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
+    private static let bytesMax = BuildRequest.SecretSource.bytesMax
+
+    let secrets: [String: BuildRequest.SecretSource]
+
+    func getSecret(
+        request: Moby_Buildkit_Secrets_V1_GetSecretRequest, context: ServerContext
+    ) async throws -> Moby_Buildkit_Secrets_V1_GetSecretResponse {
+        guard let source = secrets[request.id], let data = Self.read(source) else {
+            throw RPCError(code: .notFound, message: "secret \(request.id): not found")
+        }
+        guard data.count <= Self.bytesMax else {
+            throw RPCError(
+                code: .invalidArgument,
+                message: "secret \(request.id) has more than \(Self.bytesMax) bytes")
+        }
+        var response = Moby_Buildkit_Secrets_V1_GetSecretResponse()
+        response.data = data
+        return response
+    }
+
+    private static func read(_ source: BuildRequest.SecretSource) -> Data? {
+        switch source {
+        case .file(let path): FileManager.default.contents(atPath: path)
+        case .content(let bytes): Data(bytes)
+        case .environment(let name): ProcessInfo.processInfo.environment[name].map { Data($0.utf8) }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+internal import Protos
+internal import FoundationEssentials
+internal import GRPCCore
+internal import OCI
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// `peerbuild.v1.Builds`: what `peerbuild attach`, `cancel` and `top` ask, about the builds of all nodes.
+struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
+    /// Between two looks at a build that has no home, or is being cancelled.
+    private static let lookPeriod = Duration.milliseconds(250)
+    /// How long a cancelled build may take to end.
+    private static let endingPatience = Duration.seconds(30)
+    /// Running builds that an error names.
+    private static let namedMax = 10
+    /// Logs that break off before the user hears of it; a home that dies or a build that has just ended causes one.
+    private static let refusalsUntold = 5
+    private static let refusal = "the build's home gives no log, and may be of an older version; waiting for its end"
+
+    let history: any BuildHistory
+    let own: BuildRegistry
+    /// Nil where there are only the builds of this server.
+    let cluster: (any ClusterBuilds)?
+    let live: (any LiveCluster)?
+    let door: ClientDoor
+    let shutdown: ServerShutdown
+
+    private var running: any RunningBuilds { cluster ?? own }
+
+    func handOver(
+        request: Peerbuild_V1_HandOverRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_HandOverResponse {
+        var response = Peerbuild_V1_HandOverResponse()
+        if request.leaves {
+            try await own.build(request.ref, within: .zero).handOver()
+        } else if door.sendsBuildsOn {
+            response.wanted = true
+            for (id, address) in await cluster?.otherHomes() ?? [] {
+                response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
+            }
+        }
+        return response
+    }
+
+    func watch(
+        request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchNews>, context: ServerContext
+    ) async throws {
+        guard let live else { throw RPCError(code: .unimplemented, message: "this server shows no cluster") }
+        try await cancelledByClient(context, shutdown) {
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                // A node that stops does not wait for those who only look.
+                group.addTask { _ = try await shutdown.grace }
+                group.addTask {
+                    try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) }
+                }
+                do { try await group.next() } catch { throw RPCError(code: .unavailable, message: "\(error)") }
+            }
+        }
+    }
+
+    func attach(
+        request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext
+    ) async throws {
+        try await cancelledByClient(context, shutdown) {
+            var course = AttachCourse(wasRunning: request.wasRunning)
+            var refusals = 0
+            let start = ContinuousClock.now
+            while true {
+                let (sight, record) = try await look(at: request.ref)
+                switch course.next(sight, now: .now - start) {
+                case .follow(let created):
+                    if await follow(request.ref, created: created, response) {
+                        course.followed()
+                        continue
+                    }
+                    refusals += 1
+                    if refusals == Self.refusalsUntold { try await response.write(.with { $0.notice = Self.refusal }) }
+                case .wait: break
+                case .announceLoss: try await response.write(.with { $0.notice = Self.loss(of: request.ref) })
+                case .end(let showsLog): return try await end(record, showsLog: showsLog, response)
+                case .unknown: throw await unknown(request.ref)
+                case .lost: throw Self.lost(request.ref)
+                }
+                try await Task.sleep(for: Self.lookPeriod)
+            }
+        }
+    }
+
+    func cancel(
+        request: Peerbuild_V1_CancelRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_CancelResponse {
+        try await cancelledByClient(context, shutdown) {
+            var course = AttachCourse(wasRunning: false)
+            let start = ContinuousClock.now
+            while true {
+                let (sight, record) = try await look(at: request.ref)
+                if sight.isWithoutHome, await cluster?.stopOrphans(of: request.ref) == true {
+                    // The nodes turn its client away if that comes back.
+                    await running.cancel(request.ref)
+                    return .init()
+                }
+                switch course.next(sight, now: .now - start) {
+                case .follow:
+                    guard .now - start < AttachCourse.movingPatience + Self.endingPatience else {
+                        throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) still runs; try again")
+                    }
+                    // Each time: the build may have moved, and its earlier home may be back.
+                    await running.cancel(request.ref)
+                case .wait, .announceLoss: break
+                case .end:
+                    guard record.error.code != RPCError.Code.cancelled.rawValue else { return .init() }
+                    let end = record.hasError ? "failed" : "succeeded"
+                    throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has \(end) already")
+                case .unknown: throw await unknown(request.ref)
+                case .lost: throw Self.lost(request.ref)
+                }
+                try await Task.sleep(for: Self.lookPeriod)
+            }
+        }
+    }
+
+    /// What the live nodes know of a build; the record is empty when that is nothing.
+    private func look(at reference: String) async throws -> (AttachCourse.Sight, Moby_Buildkit_V1_BuildHistoryRecord) {
+        guard HistoryEntry.isReference(reference), !reference.isEmpty else {
+            throw RPCError(
+                code: .invalidArgument,
+                message: "a build's reference has 1 to \(HistoryEntry.referenceBytesMax) printable characters")
+        }
+        let entry = await history.entries(of: [reference]).first
+        // A node that stops has lost the others, and would tell of too little.
+        guard !shutdown.hasBegun else { throw RPCError(code: .unavailable, message: "the node is stopping") }
+        guard let entry, !entry.isDeleted, let record = HistoryRecord.message(entry) else { return (.nothing, .init()) }
+        guard let completed = entry.completed else { return (.running(created: entry.created), record) }
+        guard record.exporterResponse[HistoryRecording.interruptedKey] != nil else {
+            return (.ended(created: entry.created), record)
+        }
+        return (.interrupted(created: entry.created, ago: .nanoseconds(UnixTime.now() - max(0, completed))), record)
+    }
+
+    /// Passes a home's log on; false when that broke off.
+    private func follow(
+        _ reference: String, created: Int64, _ response: RPCWriter<Peerbuild_V1_AttachEvent>
+    ) async -> Bool {
+        let reader = Mutex(StatusLog.Reader())
+        let end: Void? = try? await running.follow(reference, created: created) { piece in
+            for message in try reader.withLock({ try $0.messages(in: piece) }) {
+                try await response.write(.with { $0.status = message })
+            }
+        }
+        return end != nil
+    }
+
+    private func end(
+        _ record: Moby_Buildkit_V1_BuildHistoryRecord, showsLog: Bool, _ response: RPCWriter<Peerbuild_V1_AttachEvent>
+    ) async throws {
+        do {
+            if showsLog {
+                try await StatusLog.replay(record, from: history) { message in
+                    try await response.write(.with { $0.status = message })
+                }
+            }
+        } catch {
+            try await response.write(.with { $0.notice = "the log of build \(record.ref) cannot be read: \(error)" })
+        }
+        var end = Peerbuild_V1_AttachEvent.End()
+        if record.hasError { end.error = await wholeError(of: record) ?? record.error }
+        for (_, image) in record.result.results.sorted(by: { $0.key < $1.key }) { end.images.append(image.digest) }
+        try await response.write(.with { $0.end = end })
+    }
+
+    /// The build's error with its places in the sources; nil when no node has that, or it is too long.
+    private func wholeError(of record: Moby_Buildkit_V1_BuildHistoryRecord) async -> Google_Rpc_Status? {
+        guard let blob = Digest(record.externalError.digest),
+            (1...Int64(BuildFailure.trailerBytesMax)).contains(record.externalError.size),
+            let bytes = try? await history.read(blob, from: 0, count: Int(record.externalError.size))
+        else { return nil }
+        return try? Google_Rpc_Status(serializedBytes: bytes)
+    }
+
+    private func unknown(_ reference: String) async -> RPCError {
+        let others = await history.outlines(noOlderThan: .zero).filter { $0.completed == nil && !$0.isDeleted }
+        let names = others.suffix(Self.namedMax).map(\.reference).joined(separator: ", ")
+        return RPCError(
+            code: .notFound,
+            message: "no live node leads build \(reference) or has a record of it; a build whose home has died has "
+                + "none until its client gives it to another node. "
+                + (others.isEmpty ? "No build runs now" : "The newest builds that run now: \(names)"))
+    }
+
+    private static func loss(of reference: String) -> String {
+        "the home of build \(reference) is gone; waiting \(AttachCourse.movingPatience.components.seconds) s at most "
+            + "for its client to go on at another node"
+    }
+
+    private static func lost(_ reference: String) -> RPCError {
+        RPCError(
+            code: .notFound,
+            message: "build \(reference) has lost its home, or this node has lost touch with it, and its client has "
+                + "not gone on at another node; give its command again, which reuses the finished steps that live nodes hold"
+        )
+    }
+}

@@ -1,0 +1,134 @@
+internal import Protos
+internal import GRPCCore
+internal import LLB
+internal import Interfaces
+internal import SwiftProtobuf
+
+/// A build from its request to its answer.
+extension ControlService {
+    func solve(
+        request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
+        guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
+        let client = ClientTraits(words: Array(request.metadata[stringValues: ClientTraits.header]))
+        return try await watch.around(request, context) { steps in
+            try await solve(request.message, of: client, context, &steps)
+        }
+    }
+
+    /// Leaves the counts of the build's steps in `steps`, however it ends.
+    private func solve(
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ context: ServerContext,
+        _ steps: inout StepCounts?
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
+        let build = ActiveBuild(
+            reference: request.ref, session: request.session, inputs: request.frontendInputs,
+            hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
+        try builds.register(build)
+        do {
+            // Only a build that is known ends its status at once.
+            try Self.refuseUnknown(request)
+            let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
+                try await build.unlessCancelled { try await solve(request, of: client, as: build) }
+            }
+            steps = await build.recording?.finish(nil)
+            finish(build, with: CancellationError())
+            return ServerResponse(message: .with { $0.exporterResponse = response })
+        } catch {
+            // Not in the part that ends with the client: a cancelled build has a record too.
+            let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
+            steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
+            finish(build, with: error)
+            throw BuildFailure.rpcError(for: error)
+        }
+    }
+
+    private func solve(
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, as build: ActiveBuild
+    ) async throws -> [String: String] {
+        var wanted = BuildRequest(reference: request.ref)
+        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
+        wanted.findSession = { [sessions] id in try await sessions.open(id) }
+        wanted.frontend = FrontendName.resolved(request.frontend, attributes: request.frontendAttrs)
+        wanted.attributes = request.frontendAttrs
+        wanted.inputs = request.frontendInputs
+        wanted.exporters = Self.exporters(request)
+        wanted.asksSessionForExporters = request.enableSessionExporter
+        wanted.entitlements = Set(request.entitlements)
+        wanted.sourcePolicies = try SourcePolicyMessage.policies([request.sourcePolicy])
+        wanted.policySession = request.sourcePolicySession
+        wanted.cacheImports = request.cache.imports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
+        for cache in try CacheAttributes.imports(request.frontendAttrs) where !wanted.cacheImports.contains(cache) {
+            wanted.cacheImports.append(cache)
+        }
+        wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
+        wanted.client = client
+        wanted.isInternal = request.internal
+        wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
+        let handle = try await backend.beginBuild(wanted)
+        build.begin(handle)
+        let recording = HistoryRecording.begin(
+            wanted, frontend: request.frontend, handle, in: history, logger: logger)
+        if let recording { build.record(recording) }
+        do {
+            if client.hasMoved, builds.wasCancelled(request.ref) {
+                build.cancel()
+                throw CancellationError()
+            }
+            let result = try await body(of: request, build: build, handle: handle)
+            recording?.note(result)
+            // The client may look at the result before it says where that goes.
+            for reference in result.allReferences { build.lend(reference) }
+            return try await handle.run(exporting: result)
+        } catch {
+            await handle.abandon(reason: "\(error)")
+            throw error
+        }
+    }
+
+    /// What is to be exported: made from the request's definition or by its frontend, or by the client itself, which
+    /// then calls the gateway until it returns.
+    private func body(
+        of request: Moby_Buildkit_V1_SolveRequest, build: ActiveBuild, handle: any BuildHandle
+    ) async throws -> BuildResult {
+        if !request.frontend.isEmpty {
+            return try await FrontendRunner(backend: backend, shutdown: shutdown).run(
+                request.frontend, attributes: request.frontendAttrs, inputs: request.frontendInputs, for: build, handle)
+        }
+        // A definition without ops is the empty file system; only a client without any leads the build itself.
+        if request.hasDefinition {
+            return BuildResult(references: .single(try await handle.load(request.definition, policies: [])))
+        }
+        return try await handle.untilStopped { try await build.givenBack }
+    }
+
+    private func finish(_ build: ActiveBuild, with error: any Error) {
+        build.end(error)
+        builds.remove(build, after: BuildRegistry.afterlife)
+    }
+
+    /// Stops a build whose client is gone.
+    ///
+    /// A build that has not begun is stopped by its task's cancellation.
+    private static func abandon(_ build: ActiveBuild) async {
+        guard let handle = build.handleIfBegun else { return }
+        await handle.abandon(reason: "context canceled")
+    }
+
+    private static func exporters(_ request: Moby_Buildkit_V1_SolveRequest) -> [ExporterRequest] {
+        if !request.exporters.isEmpty {
+            return request.exporters.map { ExporterRequest(type: $0.type, attributes: $0.attrs) }
+        }
+        guard !request.exporterDeprecated.isEmpty else { return [] }
+        return [ExporterRequest(type: request.exporterDeprecated, attributes: request.exporterAttrsDeprecated)]
+    }
+
+    /// What would silently change a build's meaning if it were ignored.
+    private static func refuseUnknown(_ request: Moby_Buildkit_V1_SolveRequest) throws(RPCError) {
+        guard !request.proxyNetwork else {
+            throw RPCError(
+                code: .unknown,
+                message: "a recording proxy as the network of steps is not supported; build without --proxy-network")
+        }
+    }
+}

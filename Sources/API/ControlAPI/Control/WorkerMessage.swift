@@ -1,0 +1,46 @@
+internal import Protos
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import SwiftProtobuf
+
+/// A node in BuildKit's worker records.
+enum WorkerMessage {
+    /// Platforms are what builds are made for; clients take the first one as their default and need at least one.
+    static func record(_ worker: WorkerDescription) -> Moby_Buildkit_V1_Types_WorkerRecord {
+        .with {
+            $0.id = worker.id
+            $0.labels = worker.labels
+            $0.platforms = worker.platforms.map(platform)
+            $0.buildkitVersion = version(worker)
+            $0.cdidevices = worker.devices.map(device)
+            $0.gcpolicy = worker.collectionPolicies.map(UsageMessage.message)
+        }
+    }
+
+    private static func device(_ device: WorkerDescription.Device) -> Moby_Buildkit_V1_Types_CDIDevice {
+        .with {
+            $0.name = device.name
+            $0.annotations = device.annotations
+            $0.autoAllow = device.isAllowed
+        }
+    }
+
+    static func version(_ worker: WorkerDescription) -> Moby_Buildkit_V1_Types_BuildkitVersion {
+        .with {
+            $0.package = "peerbuild"
+            $0.version = APIRelease.text(ofNode: worker.version)
+            $0.dockerfileVersion = worker.dockerfileVersion
+        }
+    }
+
+    static func platform(_ platform: Platform) -> Pb_Platform {
+        .with {
+            $0.os = platform.os
+            $0.architecture = platform.architecture
+            $0.variant = platform.variant ?? ""
+            $0.osversion = platform.osVersion ?? ""
+            $0.osfeatures = platform.osFeatures ?? []
+        }
+    }
+}

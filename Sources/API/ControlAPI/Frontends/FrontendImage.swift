@@ -1,0 +1,177 @@
+internal import GRPCCore
+internal import GRPCTransport
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// A frontend that is an image: its process speaks the gateway API over its input and output.
+///
+/// It runs like a step of the build, confined as one, and can do no more than the client could.
+struct FrontendImage: Sendable {
+    /// How long a frontend may take to end after it has given its result.
+    private static let partingPatience = Duration.seconds(10)
+    private static let kill: Int32 = 9
+
+    let name: String
+    let attributes: [String: String]
+    let inputs: [String: Pb_Definition]
+    /// What it runs for.
+    let build: ActiveBuild
+    let handle: any BuildHandle
+    let runner: FrontendRunner
+
+    func run() async throws -> BuildResult {
+        let (source, bytes) = try await resolve()
+        let config = try FrontendImageConfig(bytes)
+        if let missing = config.missingCapability(attributes["frontend.caps"], hasInputs: !inputs.isEmpty) {
+            var error = BuildError("the frontend image \(name) has no capability \(missing); use a newer one")
+            error.missing = .frontendCapability(missing)
+            throw error
+        }
+        var builder = DefinitionBuilder()
+        let image = builder.add(.source(source), platform: .host)
+        let root = try await handle.load(try builder.definition(of: image))
+        var mount = Pb_Mount()
+        mount.dest = "/"
+        let container = try await handle.newContainer(
+            ContainerRequest(
+                mounts: [.init(mount, tree: .reference(root))], network: config.isOffline ? .none : .unset))
+        do {
+            let result = try await serve(
+                container.start(ProcessRequest(meta: try meta(config), descriptors: [0, 1, 2])))
+            // It ended well, or was killed after it had given its result.
+            try? await container.release()
+            return result
+        } catch {
+            try? await container.release()
+            throw error
+        }
+    }
+
+    /// The image by digest, and its config; a context of its name takes its place.
+    private func resolve() async throws -> (Pb_SourceOp, [UInt8]) {
+        let scheme = "docker-image://"
+        var wanted = name
+        if let context = attributes["context:\(name)::\(Platform.host)"] ?? attributes["context:" + name] {
+            guard context.hasPrefix(scheme) else {
+                throw BuildError(
+                    "the context \(name)=\(context) can't take the place of a frontend image; give docker-image://NAME")
+            }
+            wanted = String(context.dropFirst(scheme.count))
+        }
+        let asked = scheme + (try Reference(parsing: wanted)).description
+        let query = SourceQuery(.with { $0.identifier = asked }, platform: .host)
+        let resolved = try await handle.resolveSource(query, policies: [])
+        // A policy may have put another image in its place.
+        guard resolved.source.identifier.hasPrefix(scheme) else {
+            throw BuildError(
+                "a policy replaced the frontend \(asked) by \(resolved.source.identifier), which is no image")
+        }
+        var reference = try Reference(parsing: String(resolved.source.identifier.dropFirst(scheme.count)))
+        if reference.digest == nil { reference.digest = resolved.digest }
+        return (.with { $0.identifier = scheme + reference.description }, resolved.config)
+    }
+
+    private func meta(_ config: FrontendImageConfig) throws -> Pb_Meta {
+        var meta = Pb_Meta()
+        meta.args = config.arguments
+        meta.cwd = config.directory
+        meta.env = config.environment
+        for (number, option) in attributes.sorted(by: { $0.key < $1.key }).enumerated() {
+            meta.env.append("BUILDKIT_FRONTEND_OPT_\(number)=\(option.key)=\(option.value)")
+        }
+        meta.env += [
+            "BUILDKIT_SESSION_ID=\(build.session)",
+            "BUILDKIT_WORKERS=\(try FrontendWorker.list(runner.backend.worker))",
+            "BUILDKIT_EXPORTEDPRODUCT=buildkit",
+        ]
+        return meta
+    }
+
+    // MARK: The conversation
+
+    /// Answers the frontend's calls until it has ended, and gives what it returned.
+    private func serve(_ process: any ContainerProcess) async throws -> BuildResult {
+        let own = ActiveBuild(
+            reference: build.reference, session: build.session, inputs: inputs, hasExporters: build.hasExporters)
+        own.begin(handle)
+        let tunnel = HTTP2Tunnel(.server, limits: APIServer.limits)
+        let service = GatewayService(
+            backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, only: own)
+        let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
+        let said = Said()
+        let end = await withTaskGroup(of: Void.self) { group in
+            group.addTask {
+                while let bytes = await tunnel.nextOutput() { await process.write(bytes) }
+                process.finishInput()
+            }
+            group.addTask {
+                while let piece = await process.nextOutput() {
+                    if piece.stream == 1 {
+                        _ = piece.bytes.withUnsafeBytes { tunnel.receive($0) }
+                    } else {
+                        said.add(piece.bytes)
+                    }
+                }
+                tunnel.close(reason: "the frontend has ended")
+            }
+            group.addTask { try? await server.serve() }
+            group.addTask {
+                guard (try? await own.givenBack) != nil else { return }
+                try? await Task.sleep(for: Self.partingPatience)
+                process.signal(Self.kill)
+            }
+            let end = await process.end()
+            // Calls that it left behind, and the wait for its result.
+            own.end(CancellationError())
+            group.cancelAll()
+            return end
+        }
+        await own.releaseContainers()
+        try Task.checkCancellation()
+        return try result(own, end, said.text)
+    }
+
+    private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ words: String) throws -> BuildResult {
+        let reason: String
+        switch end {
+        case .exited(let code): reason = "exit code: \(code)"
+        case .notStarted(let text), .killed(let text): reason = text
+        case .released: throw CancellationError()
+        }
+        guard let outcome = own.returnedOutcome else {
+            throw BuildError("the frontend image \(name) ended without a result: \(reason)\(words)")
+        }
+        let result = try outcome.get()
+        // 137: it was told to end, after its patience.
+        guard [.exited(0), .exited(128 + Self.kill)].contains(end) else {
+            throw BuildError("the frontend image \(name) failed after it gave its result: \(reason)\(words)")
+        }
+        return result
+    }
+}
+
+/// The end of what a frontend wrote to its standard error.
+private struct LastWords {
+    private static let bytesMax = 4 << 10
+
+    private var bytes: [UInt8] = []
+
+    mutating func add(_ piece: [UInt8]) { bytes = Array((bytes + piece).suffix(Self.bytesMax)) }
+
+    var text: String {
+        let text = String(decoding: bytes, as: UTF8.self)
+        return text.allSatisfy(\.isWhitespace) ? "" : "; its last words: \(text)"
+    }
+}
+
+/// The last words of a frontend on its standard error, heard by one task and read by another.
+private final class Said: Sendable {
+    private let words = Mutex(LastWords())
+
+    var text: String { words.withLock(\.text) }
+
+    func add(_ bytes: [UInt8]) { words.withLock { $0.add(bytes) } }
+}

@@ -1,0 +1,100 @@
+internal import Protos
+internal import FoundationEssentials
+internal import GRPCCore
+internal import LLB
+internal import Interfaces
+internal import SwiftProtobuf
+
+/// Results as they go to the client and come back from it.
+enum ResultMessage {
+    /// The answer to a gateway `Solve`, in the form that the client asked for.
+    ///
+    /// Definitions that make it longer than clients take are left out. A client needs them only to build on the result, and
+    /// BuildKit's client package (v0.32) then says that they are missing.
+    static func response(
+        _ result: BuildResult, to request: Moby_Buildkit_V1_Frontend_SolveRequest
+    ) throws(RPCError) -> Moby_Buildkit_V1_Frontend_SolveResponse {
+        if request.allowResultReturn {
+            var response = Moby_Buildkit_V1_Frontend_SolveResponse()
+            response.result = message(result, usesArrays: request.allowResultArrayRef)
+            let bytes: [UInt8]? = try? response.serializedBytes()
+            if (bytes?.count ?? .max) > APIServer.messageBytesMax { removeDefinitions(from: &response.result) }
+            return response
+        }
+        switch result.references {
+        case .none: return .init()
+        case .single(let reference): return .with { $0.ref = reference.id }
+        case .platforms:
+            throw RPCError(
+                code: .unknown, message: "this client takes one result, but the build makes one a platform; update it")
+        }
+    }
+
+    /// What a client gave back, with its references found again.
+    static func result(
+        _ message: Moby_Buildkit_V1_Frontend_Result, of build: ActiveBuild
+    ) throws(RPCError) -> BuildResult {
+        var result = BuildResult(references: .none, metadata: message.metadata.mapValues { Array($0) })
+        switch message.result {
+        case nil: break
+        case .ref(let reference): result.references = try references(reference.id, of: build)
+        case .refDeprecated(let id): result.references = try references(id, of: build)
+        case .refs(let map): result.references = .platforms(try borrowed(map.refs.mapValues(\.id), of: build))
+        case .refsDeprecated(let map): result.references = .platforms(try borrowed(map.refs, of: build))
+        }
+        for (platform, list) in message.attestations {
+            result.attestations[platform] = try AttestationMessage.attestations(list, of: build)
+        }
+        return result
+    }
+
+    private static func message(_ result: BuildResult, usesArrays: Bool) -> Moby_Buildkit_V1_Frontend_Result {
+        .with { message in
+            message.metadata = result.metadata.mapValues { Data($0) }
+            message.attestations = result.attestations.mapValues { list in
+                .with { $0.attestation = list.compactMap(AttestationMessage.message) }
+            }
+            switch result.references {
+            // An empty reference must be there: clients don't take its absence for "nothing".
+            case .none: message.result = usesArrays ? .ref(.init()) : .refDeprecated("")
+            case .single(let reference):
+                message.result = usesArrays ? .ref(self.message(reference)) : .refDeprecated(reference.id)
+            case .platforms(let references):
+                message.result =
+                    usesArrays
+                    ? .refs(.with { $0.refs = references.mapValues(self.message) })
+                    : .refsDeprecated(.with { $0.refs = references.mapValues(\.id) })
+            }
+        }
+    }
+
+    private static func removeDefinitions(from result: inout Moby_Buildkit_V1_Frontend_Result) {
+        switch result.result {
+        case .ref: result.ref.clearDef()
+        case .refs: for platform in result.refs.refs.keys { result.refs.refs[platform]?.clearDef() }
+        case .refDeprecated, .refsDeprecated, nil: break
+        }
+    }
+
+    static func message(_ reference: BuildReference) -> Moby_Buildkit_V1_Frontend_Ref {
+        guard !reference.isScratch else { return .init() }
+        return .with {
+            $0.id = reference.id
+            $0.def = reference.definition
+        }
+    }
+
+    /// An empty id is nothing at all for a client's probe, and the empty file system where something is exported.
+    private static func references(_ id: String, of build: ActiveBuild) throws(RPCError) -> BuildResult.References {
+        if id.isEmpty, !build.hasExporters { return .none }
+        return .single(try build.borrowed(id))
+    }
+
+    private static func borrowed(
+        _ ids: [String: String], of build: ActiveBuild
+    ) throws(RPCError) -> [String: BuildReference] {
+        var references: [String: BuildReference] = [:]
+        for (platform, id) in ids { references[platform] = try build.borrowed(id) }
+        return references
+    }
+}

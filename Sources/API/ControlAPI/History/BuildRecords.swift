@@ -1,0 +1,93 @@
+internal import Protos
+internal import DashboardModel
+internal import OCI
+internal import Interfaces
+internal import CacheMiss
+internal import Synchronization
+
+/// Reads the history for the live page.
+struct BuildRecords: RecordedBuilds {
+    /// In a record's `exporterResponse`: the digest of the blob with the build's lines.
+    static let storyKey = "peerbuild.story"
+    /// Builds that the page lists.
+    private static let newestMax = 50
+    /// Pages that look at the same time share the list of builds.
+    private static let listAge = Duration.seconds(1)
+    private static let pieceBytes = 512 << 10
+
+    let history: any BuildHistory
+    let running: any RunningBuilds
+
+    func newest() async -> [UInt8] {
+        let ended = await history.outlines(noOlderThan: Self.listAge).filter { $0.completed != nil && !$0.isDeleted }
+        return await history.entries(of: ended.suffix(Self.newestMax).map(\.reference)).flatMap(Self.line)
+    }
+
+    func story(of reference: String) async -> [UInt8]? {
+        guard let (entry, record) = await record(of: reference), entry.completed != nil else { return nil }
+        // A home of an earlier version has left no steps.
+        let digest = record.exporterResponse[Self.storyKey].flatMap { Digest($0) }
+        guard let blob = entry.blobs.first(where: { $0.digest == digest }), blob.size <= ItemTable.bytesMax else {
+            return Self.line(entry)
+        }
+        var text: [UInt8] = []
+        while text.count < blob.size {
+            guard let piece = try? await history.read(blob.digest, from: Int64(text.count), count: Self.pieceBytes),
+                !piece.isEmpty
+            else { return Self.line(entry) }
+            text += piece
+        }
+        return text
+    }
+
+    func why(of reference: String, step: String) async -> [UInt8] {
+        var answer = ItemLine("")
+        do {
+            let step = try await WhyQuestion(history: history).answer(step: step, build: reference).steps.first
+            let reasons = (step?.reasons ?? []).map { reason in
+                var object = ItemLine("")
+                object.add("text", reason.text)
+                object.add("origin", reason.origin)
+                return object
+            }
+            answer.add("against", step?.against)
+            answer.add("reasons", objects: reasons)
+        } catch { answer.add("error", "\(error)") }
+        return answer.object
+    }
+
+    func log(
+        of reference: String, step: String, _ write: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws {
+        guard let (entry, record) = await record(of: reference) else {
+            throw BuildError("no live node leads this build or has a record of it")
+        }
+        let pass = { @Sendable (message: Moby_Buildkit_V1_StatusResponse) in
+            let bytes = message.logs.filter { $0.vertex.hasPrefix("sha256:" + step) }.flatMap(\.msg)
+            if !bytes.isEmpty { try await write(bytes) }
+        }
+        guard entry.completed == nil else { return try await StatusLog.replay(record, from: history, pass) }
+        let reader = Mutex(StatusLog.Reader())
+        try await running.follow(reference, created: entry.created) { piece in
+            for message in try reader.withLock({ try $0.messages(in: piece) }) { try await pass(message) }
+        }
+    }
+
+    private func record(of reference: String) async -> (HistoryEntry, Moby_Buildkit_V1_BuildHistoryRecord)? {
+        guard HistoryEntry.isReference(reference), !reference.isEmpty,
+            let entry = await history.entries(of: [reference]).first, !entry.isDeleted
+        else { return nil }
+        return HistoryRecord.message(entry).map { (entry, $0) }
+    }
+
+    private static func line(_ entry: HistoryEntry) -> [UInt8] {
+        guard !entry.isDeleted, let record = HistoryRecord.message(entry) else { return [] }
+        var summary = BuildStory.Summary(
+            reference: entry.reference, attributes: record.frontendAttrs,
+            imageNames: record.exporters.compactMap { $0.attrs["name"] }, started: entry.created)
+        (summary.ended, summary.error) = (entry.completed, record.hasError ? record.error.message : nil)
+        (summary.total, summary.cached) = (Int(record.numTotalSteps), Int(record.numCachedSteps))
+        summary.completed = Int(record.numCompletedSteps)
+        return summary.line.bytes + [UInt8(ascii: "\n")]
+    }
+}

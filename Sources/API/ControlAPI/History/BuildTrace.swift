@@ -1,0 +1,125 @@
+internal import Foundation
+internal import OCI
+internal import Interfaces
+
+/// The times of a build's steps as OpenTelemetry spans, in the form in which BuildKit's clients read them: JSON objects, one
+/// after the other.
+struct BuildTrace {
+    static let mediaType = "application/vnd.buildkit.otlp.json.v0"
+    /// Intervals that are kept: a build of that many steps fits no screen.
+    static let spansMax = 10_000
+    private static let noParent = String(repeating: "0", count: 16)
+
+    private struct Interval: Hashable {
+        var digest: Digest
+        var started: Int64
+    }
+
+    private var order: [Interval] = []
+    private var vertices: [Interval: VertexProgress] = [:]
+
+    mutating func note(_ event: BuildEvent) {
+        guard case .vertex(let vertex) = event, let started = vertex.started, vertex.completed != nil else { return }
+        let interval = Interval(digest: vertex.digest, started: started)
+        guard vertices[interval] != nil || order.count < Self.spansMax else { return }
+        if vertices.updateValue(vertex, forKey: interval) == nil { order.append(interval) }
+    }
+
+    /// One span for the build, and one a step and interval in which it ran; `error` is that of the build.
+    func encoded(reference: String, created: Int64, completed: Int64, error: String?) throws -> [UInt8] {
+        let identity = Digest.of("\(reference) \(created)".utf8).hex
+        let trace = String(identity.prefix(32))
+        let root = String(identity.suffix(16))
+        var spans = [
+            Span(
+                "moby.buildkit.v1.Control/Solve", trace, root, parent: Self.noParent, created, completed,
+                ["build.ref": reference], error: error, children: order.count)
+        ]
+        for interval in order {
+            guard let vertex = vertices[interval], let completed = vertex.completed else { continue }
+            let id = Digest.of("\(identity) \(interval.digest) \(interval.started)".utf8).hex.prefix(16)
+            spans.append(
+                Span(
+                    vertex.name, trace, String(id), parent: root, interval.started, completed,
+                    ["vertex": "\(vertex.digest)", "vertex.cached": "\(vertex.isCached)"],
+                    error: vertex.error.isEmpty ? nil : vertex.error, children: 0))
+        }
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
+        return try spans.flatMap { try encoder.encode($0) + [UInt8(ascii: "\n")] }
+    }
+}
+
+// swift-format-ignore: AlwaysUseLowerCamelCase
+/// OpenTelemetry's span with the names of its Go fields.
+private struct Span: Encodable {
+    var Name: String
+    var SpanContext: Context
+    var Parent: Context
+    /// Internal.
+    var SpanKind = 1
+    var StartTime: String
+    var EndTime: String
+    var Attributes: [Attribute]
+    var Status: Outcome
+    var ChildSpanCount: Int
+    var Resource = [Attribute(Key: "service.name", Value: .init(text: "peerbuild"))]
+    var InstrumentationLibrary = Library()
+
+    struct Context: Encodable {
+        var TraceID: String
+        var SpanID: String
+        var TraceFlags = "01"
+        var TraceState = ""
+        var Remote = false
+    }
+
+    struct Attribute: Encodable {
+        var Key: String
+        var Value: Text
+
+        struct Text: Encodable {
+            private enum CodingKeys: String, CodingKey {
+                case kind = "Type"
+                case text = "Value"
+            }
+
+            var kind = "STRING"
+            var text: String
+        }
+    }
+
+    struct Outcome: Encodable {
+        /// 1 is an error, 2 success.
+        var Code: Int
+        var Description: String
+    }
+
+    struct Library: Encodable {
+        var Name = "peerbuild"
+        var Version = ""
+        var SchemaURL = ""
+    }
+
+    init(
+        _ name: String, _ trace: String, _ id: String, parent: String, _ started: Int64, _ completed: Int64,
+        _ attributes: [String: String], error: String?, children: Int
+    ) {
+        Name = name
+        SpanContext = Context(TraceID: trace, SpanID: id)
+        Parent = Context(TraceID: trace, SpanID: parent)
+        StartTime = Self.text(started)
+        EndTime = Self.text(completed)
+        Attributes = attributes.sorted { $0.key < $1.key }.map { Attribute(Key: $0.key, Value: .init(text: $0.value)) }
+        Status = Outcome(Code: error == nil ? 2 : 1, Description: error ?? "")
+        ChildSpanCount = children
+    }
+
+    /// RFC 3339 with nanoseconds.
+    private static func text(_ nanoseconds: Int64) -> String {
+        let (seconds, rest) = max(0, nanoseconds).quotientAndRemainder(dividingBy: 1_000_000_000)
+        let whole = Date(timeIntervalSince1970: Double(seconds)).ISO8601Format().dropLast()
+        let digits = String(rest)
+        return whole + "." + String(repeating: "0", count: 9 - digits.count) + digits + "Z"
+    }
+}

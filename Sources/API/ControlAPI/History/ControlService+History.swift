@@ -1,0 +1,130 @@
+internal import Protos
+internal import FoundationEssentials
+internal import GRPCCore
+internal import Interfaces
+
+/// The history of the cluster's builds.
+extension ControlService {
+    /// Between two looks at what other nodes have, while a client listens.
+    private static let historyPeriod = Duration.seconds(5)
+    /// Records that are read at once: what buildx lists.
+    private static let recordsAtOnce = 50
+
+    func listenBuildHistory(
+        request: ServerRequest<Moby_Buildkit_V1_BuildHistoryRequest>, context: ServerContext
+    ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_BuildHistoryEvent> {
+        let request = request.message
+        guard request.limit >= 0 else {
+            throw RPCError(code: .invalidArgument, message: "invalid limit \(request.limit)")
+        }
+        let filter = try HistoryFilter.parse(request.filter, now: UnixTime.now())
+        let reference = request.ref.isEmpty ? nil : request.ref
+        let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
+        return StreamingServerResponse(metadata: metadata) { writer in
+            try await cancelledByClient(context, shutdown) {
+                // Before the first look, so that nothing gets lost between them.
+                let news = history.changes()
+                var listener = HistoryListener(isActiveOnly: request.activeOnly)
+                let limit = request.limit > 0 ? Int(request.limit) : Int.max
+                let first = listener.first(await builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
+                listener.missed(try await tell(first, filter, atMost: limit, to: writer))
+                guard !request.earlyExit else { return }
+                try await withTicks(every: Self.historyPeriod, and: news) { ticks in
+                    for await _ in ticks {
+                        let next = listener.next(await builds(reference, noOlderThan: Self.historyPeriod))
+                        listener.missed(try await tell(next, filter, atMost: .max, to: writer))
+                    }
+                }
+            }
+            return [:]
+        }
+    }
+
+    /// Outlines of all builds, or the entry of one.
+    private func builds(_ reference: String?, noOlderThan age: Duration) async -> [HistoryEntry] {
+        guard let reference else { return await history.outlines(noOlderThan: age) }
+        return HistoryEntry.isReference(reference) ? await history.entries(of: [reference]) : []
+    }
+
+    /// Writes the records of these builds, as far as the filter wants them; what only outlines tell of is read first.
+    ///
+    /// - Returns: the builds whose records no node gave.
+    private func tell(
+        _ builds: [HistoryEntry], _ filter: HistoryFilter, atMost limit: Int,
+        to writer: RPCWriter<Moby_Buildkit_V1_BuildHistoryEvent>
+    ) async throws -> [String] {
+        var (rest, missed) = (limit, [String]())
+        for start in stride(from: 0, to: builds.count, by: Self.recordsAtOnce) where rest > 0 {
+            let some = builds[start..<min(builds.count, start + Self.recordsAtOnce)]
+            let missing = some.filter { !$0.isDeleted && $0.document.isEmpty }.map(\.reference)
+            let read = missing.isEmpty ? [] : await history.entries(of: missing)
+            let entries = Dictionary(read.map { ($0.reference, $0) }) { first, _ in first }
+            for build in some where rest > 0 {
+                let entry = entries[build.reference] ?? build
+                guard entry.isDeleted || !entry.document.isEmpty else {
+                    missed.append(build.reference)
+                    continue
+                }
+                // One that has gone meanwhile is told of next time.
+                guard entry.isDeleted == build.isDeleted, let event = HistoryRecord.event(entry, filter) else {
+                    continue
+                }
+                try await writer.write(event)
+                rest -= 1
+            }
+        }
+        return missed
+    }
+
+    /// Gives `body` a word for the news that have come, and one a period without any, until the server stops.
+    private func withTicks(
+        every period: Duration, and news: AsyncStream<Void>, _ body: (AsyncStream<Void>) async throws -> Void
+    ) async throws {
+        let (ticks, tick) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { for await _ in news { tick.yield() } }
+            group.addTask {
+                while true {
+                    try await Task.sleep(for: period)
+                    tick.yield()
+                }
+            }
+            group.addTask { [shutdown] in
+                _ = try? await shutdown.grace
+                tick.finish()
+            }
+            try await body(ticks)
+        }
+    }
+
+    func updateBuildHistory(
+        request: ServerRequest<Moby_Buildkit_V1_UpdateBuildHistoryRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_UpdateBuildHistoryResponse> {
+        let request = request.message
+        guard !request.ref.isEmpty else {
+            throw RPCError(code: .invalidArgument, message: "UpdateBuildHistory needs a Ref")
+        }
+        // A record is complete when its build is: there is nothing to wait for.
+        if request.finalize, !request.delete { return ServerResponse(message: .init()) }
+        let unknown = RPCError(code: .notFound, message: "no live node has a record of build \(request.ref)")
+        guard HistoryEntry.isReference(request.ref) else { throw unknown }
+        let isKnown = try await BuildFailure.translated {
+            try await request.delete
+                ? history.delete(request.ref) : history.pin(request.ref, request.pinned)
+        }
+        guard isKnown else { throw unknown }
+        return ServerResponse(message: .init())
+    }
+
+    /// Writes the status of a build that is over; false when no node has a record of it.
+    func replayStatus(
+        of reference: String, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
+    ) async throws -> Bool {
+        guard let entry = await history.entries(of: [reference]).first, !entry.isDeleted, entry.completed != nil,
+            let record = HistoryRecord.message(entry)
+        else { return false }
+        try await StatusLog.replay(record, from: history) { try await writer.write($0) }
+        return true
+    }
+}

@@ -1,0 +1,243 @@
+internal import Protos
+internal import Foundation
+internal import GRPCCore
+internal import Logging
+internal import OCI
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+internal import Telemetry
+
+/// Makes the record of one build: what was asked, what came of it, and what happened meanwhile.
+///
+/// A part that cannot be kept is missing in the record, and the node's log says why; the build itself does not fail of it.
+final class HistoryRecording: Sendable {
+    /// Longest wait for a part that others have to give: the end of the build's events, documents of its image.
+    ///
+    /// The client's answer waits for the record: clients read it right after.
+    static let partLimit = Duration.seconds(5)
+    /// From this many nanoseconds on, somebody may have attached to a build, and the wait for a copy is little beside it.
+    private static let longBuild: Int64 = 1_000_000_000
+    /// Events that are written at once.
+    private static let eventsAtOnce = 1_024
+    /// In the record's `exporterResponse`: the build failed as its home stopped, so its client may go on at another one.
+    static let interruptedKey = "peerbuild.interrupted"
+
+    private let build: any BuildHandle
+    private let history: any BuildHistory
+    private let logger: Logger
+    private let isDetached: Bool
+    private let started: Moby_Buildkit_V1_BuildHistoryRecord
+    /// When the build began, in nanoseconds since 1970.
+    let created: Int64
+    private let result = Mutex<BuildResult?>(nil)
+
+    /// Tells the history that the build runs; nil for probes of clients, and for references that no record can have.
+    static func begin(
+        _ request: BuildRequest, frontend: String, _ build: any BuildHandle, in history: any BuildHistory,
+        logger: Logger
+    ) -> HistoryRecording? {
+        guard !request.isInternal else { return nil }
+        guard HistoryEntry.isReference(request.reference) else {
+            logger.warning("a build with a long or unprintable reference gets no record")
+            return nil
+        }
+        let recording = HistoryRecording(request, frontend, build, history, logger)
+        var entry = HistoryEntry(reference: request.reference, created: recording.created)
+        entry.document = (try? HistoryRecord.document(recording.started)) ?? []
+        history.begin(entry)
+        return recording
+    }
+
+    private init(
+        _ request: BuildRequest, _ frontend: String, _ build: any BuildHandle, _ history: any BuildHistory,
+        _ logger: Logger
+    ) {
+        self.build = build
+        self.history = history
+        self.logger = logger
+        isDetached = request.client.isDetached
+        let created = UnixTime.now()
+        self.created = created
+        started = .with {
+            $0.ref = request.reference
+            $0.frontend = frontend
+            $0.frontendAttrs = RecordedAttributes.withoutSecrets(request.attributes)
+            $0.exporters = request.exporters.map { exporter in
+                .with {
+                    $0.type = exporter.type
+                    $0.attrs = RecordedAttributes.withoutSecrets(exporter.attributes)
+                }
+            }
+            $0.createdAt = StatusMessage.timestamp(created)
+        }
+    }
+
+    /// Notes what the frontend or the client made.
+    func note(_ result: BuildResult) { self.result.withLock { $0 = result } }
+
+    /// Stores the record of the build, which has ended; `error` is why it failed.
+    ///
+    /// - Returns: the counts of its steps; nil if its events did not come.
+    func finish(_ error: (any Error)?, isInterrupted: Bool = false) async -> StepCounts? {
+        let span = Span.begin("create history record")
+        defer { span?.end() }
+        let completed = UnixTime.now()
+        var draft = Draft(record: started)
+        draft.record.completedAt = StatusMessage.timestamp(completed)
+        let result = self.result.withLock(\.self)
+        for (key, value) in result?.metadata ?? [:] {
+            draft.record.exporterResponse[key] = String(decoding: value, as: UTF8.self)
+        }
+        draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
+        let status = error.map { RecordedError.status(of: $0) }
+        await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
+        await part("its steps", &draft) { try self.addStory(to: &$0) }
+        if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
+        await part("the inputs of its steps", &draft) { try self.addInputs(to: &$0) }
+        await part("its image", &draft) { try await self.addImages(to: &$0) }
+        if let result { await part("its provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
+        do {
+            var entry = HistoryEntry(reference: started.ref, created: created)
+            entry.completed = completed
+            entry.blobs = draft.blobs
+            // A record that is too long in spite of all limits is kept as it began.
+            entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
+            // A client that has its answer takes the build to no other home: only the record is left for `attach`.
+            if !isInterrupted, isDetached || completed - created >= Self.longBuild {
+                try await history.finishWithCopy(entry)
+            } else {
+                try await history.finish(entry)
+            }
+        } catch { warn("the build", error) }
+        return draft.steps
+    }
+
+    /// A record with the blobs that it refers to, each once.
+    private struct Draft: Sendable {
+        var record: Moby_Buildkit_V1_BuildHistoryRecord
+        var blobs: [HistoryBlob] = []
+        var steps: StepCounts?
+
+        mutating func add(_ blob: HistoryBlob) {
+            if !blobs.contains(blob) { blobs.append(blob) }
+        }
+
+        mutating func add(_ blob: HistoryBlob, _ mediaType: String) -> Moby_Buildkit_V1_Descriptor {
+            add(blob)
+            return .with {
+                $0.mediaType = mediaType
+                $0.digest = blob.digest.description
+                $0.size = blob.size
+            }
+        }
+    }
+
+    private func warn(_ what: String, _ error: any Error) {
+        logger.warning(
+            "the history lacks \(what)", metadata: ["error": "\(error)"])
+    }
+
+    /// Adds a part to the record, or nothing of it.
+    private func part(
+        _ what: String, _ draft: inout Draft, _ add: @escaping @Sendable (inout Draft) async throws -> Void
+    ) async {
+        let before = draft
+        do {
+            let late = BuildError("nothing came within \(Self.partLimit)")
+            draft = try await withTimeLimit(Self.partLimit, orThrow: late) {
+                var draft = before
+                try await add(&draft)
+                return draft
+            }
+        } catch { warn(what, error) }
+    }
+
+    private func write(_ bytes: [UInt8]) throws -> HistoryBlob {
+        let writer = try history.newBlob()
+        try writer.write(bytes)
+        return try writer.commit()
+    }
+
+    // MARK: Parts
+
+    private func addEvents(to draft: inout Draft, completed: Int64, _ error: String?) async throws {
+        let log = try history.newBlob()
+        var (counts, trace, open, batch) = (StepCounts(), BuildTrace(), OpenVertices(), [BuildEvent]())
+        for await event in build.events() {
+            if case .status(let status) = event, status.name == StepAttempt.statusName { continue }
+            counts.note(event)
+            trace.note(event)
+            open.note(event)
+            batch.append(event)
+            guard batch.count >= Self.eventsAtOnce else { continue }
+            try log.write(try StatusLog.encoded(batch))
+            batch = []
+        }
+        try Task.checkCancellation()
+        try log.write(try StatusLog.encoded(batch + open.cancelled(at: completed)))
+        draft.record.logs = draft.add(try log.commit(), StatusLog.mediaType)
+        draft.steps = counts
+        draft.record.numTotalSteps = Int32(clamping: counts.total)
+        draft.record.numCachedSteps = Int32(clamping: counts.cached)
+        draft.record.numCompletedSteps = Int32(clamping: counts.completed)
+        draft.record.numWarnings = Int32(clamping: counts.warnings)
+        let spans = try trace.encoded(reference: started.ref, created: created, completed: completed, error: error)
+        draft.record.trace = draft.add(try write(spans), BuildTrace.mediaType)
+    }
+
+    private func addStory(to draft: inout Draft) throws {
+        guard let blob = try build.storyText.map(write) else { return }
+        draft.add(blob)
+        draft.record.exporterResponse[BuildRecords.storyKey] = blob.digest.description
+    }
+
+    private func add(_ status: Google_Rpc_Status, to draft: inout Draft) throws {
+        draft.record.externalError = draft.add(try write(try status.serializedBytes()), RecordedError.mediaType)
+        draft.record.error = status
+        // They are in the blob.
+        draft.record.error.details = []
+    }
+
+    private func addInputs(to draft: inout Draft) throws {
+        let masks = RecordedInputs.Masks(
+            isSecret: { RecordedAttributes.isSecret($0) }, withoutLogins: { RecordedAttributes.withoutLogins($0) })
+        guard let inputs = build.recordInputs(masks) else { return }
+        let blob = try write(inputs.bytes)
+        draft.add(blob)
+        draft.record.exporterResponse[RecordedInputs.key] =
+            ([blob.digest.description] + inputs.likeness).joined(separator: " ")
+    }
+
+    /// Each exporter that made an image says which.
+    private func addImages(to draft: inout Draft) async throws {
+        for (index, response) in build.exportResponses.sorted(by: { $0.key < $1.key }) {
+            guard let text = response["containerimage.descriptor"], let json = Data(base64Encoded: text) else {
+                continue
+            }
+            let image = try JSONDecoder().decode(Descriptor.self, from: json)
+            for blob in try await history.keepImage(image) { draft.add(blob) }
+            let descriptor = Moby_Buildkit_V1_Descriptor.with {
+                $0.mediaType = image.mediaType
+                $0.digest = image.digest.description
+                $0.size = image.size
+                $0.annotations = image.annotations ?? [:]
+            }
+            if !draft.record.result.hasResultDeprecated { draft.record.result.resultDeprecated = descriptor }
+            draft.record.result.results[Int64(index)] = descriptor
+        }
+    }
+
+    private func addProvenance(of result: BuildResult, to draft: inout Draft) async throws {
+        for (platform, statement) in try await build.recordProvenance(of: result).sorted(by: { $0.key < $1.key }) {
+            var descriptor = draft.add(try write(statement.predicate), "application/vnd.in-toto+json")
+            descriptor.annotations["in-toto.io/predicate-type"] = statement.predicateType
+            if platform.isEmpty {
+                draft.record.result.attestations.append(descriptor)
+            } else {
+                draft.record.results[platform, default: .init()].attestations.append(descriptor)
+            }
+        }
+    }
+}

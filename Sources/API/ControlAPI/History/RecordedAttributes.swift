@@ -1,0 +1,85 @@
+internal import Foundation
+internal import OCI
+internal import Interfaces
+
+/// A build's options as its record keeps them: without passwords and tokens.
+///
+/// Records outlive their builds, and everybody who may build sees them.
+enum RecordedAttributes {
+    /// What stands in place of a secret.
+    static let mask = RecordedInputs.mask
+    private static let secretWords = ["secret", "token", "passw", "credential", "access_key", "accesskey"]
+
+    static func withoutSecrets(_ attributes: [String: String]) -> [String: String] {
+        var kept = attributes
+        for (name, value) in attributes {
+            if isSecret(name), !value.isEmpty {
+                kept[name] = mask
+            } else if name == "cache-imports" || name == "cache-from" {
+                kept[name] = cacheOptions(value)
+            } else {
+                kept[name] = withoutLogins(value)
+            }
+        }
+        return kept
+    }
+
+    static func isSecret(_ name: String) -> Bool {
+        let name = name.lowercased()
+        return secretWords.contains { name.contains($0) }
+    }
+
+    /// Masks the user part of addresses: tokens are used as names as well as as passwords.
+    ///
+    /// `ssh://git@host` stays: a name without a password opens nothing there.
+    static func withoutLogins(_ text: String) -> String {
+        guard text.contains("://"), text.contains("@") else { return text }
+        var result = ""
+        var rest = text[...]
+        while let start = rest.range(of: "://") {
+            let scheme = rest[..<start.lowerBound].suffix(while: { $0.isLetter || $0.isNumber || $0 == "+" })
+            result += rest[..<start.upperBound]
+            rest = rest[start.upperBound...]
+            let authority = rest.prefix { !"/?# \t\n\"',".contains($0) }
+            // Behind the name of an image stands its digest, which is no host.
+            guard let at = authority.lastIndex(of: "@"),
+                Digest(String(authority[authority.index(after: at)...])) == nil
+            else { continue }
+            let user = authority[..<at]
+            let isPlainName = scheme.lowercased().hasSuffix("ssh") && !user.contains(":")
+            result += isPlainName ? String(user) : mask
+            rest = rest[at...]
+        }
+        return result + rest
+    }
+
+    private struct CacheSource: Codable {
+        private enum CodingKeys: String, CodingKey {
+            case type = "Type"
+            case attributes = "Attrs"
+        }
+
+        var type: String?
+        var attributes: [String: String]?
+    }
+
+    /// Sources of caches as JSON have attributes of their own; what is no such JSON are plain references.
+    private static func cacheOptions(_ text: String) -> String {
+        guard var sources = try? JSONDecoder().decode([CacheSource].self, from: Data(text.utf8)) else {
+            return withoutLogins(text)
+        }
+        for index in sources.indices { sources[index].attributes = sources[index].attributes.map(withoutSecrets) }
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
+        return (try? encoder.encode(sources)).map { String(decoding: $0, as: UTF8.self) } ?? mask
+    }
+}
+
+extension Substring {
+    /// The longest end of the text whose characters all fulfil a condition.
+    fileprivate func suffix(while condition: (Character) -> Bool) -> Substring {
+        var start = endIndex
+        while start > startIndex, condition(self[index(before: start)]) { start = index(before: start) }
+        return self[start...]
+    }
+}

@@ -1,0 +1,65 @@
+internal import Protos
+internal import GRPCCore
+internal import OCI
+internal import Interfaces
+internal import SwiftProtobuf
+
+/// A build's status as its record keeps it: BuildKit's status messages, each behind its length in four bytes, the lowest
+/// first.
+enum StatusLog {
+    static let mediaType = "application/vnd.buildkit.status.v0"
+    /// Longest message that is read back; written ones have a little more than their log bytes.
+    static let messageBytesMax = 16 << 20
+    /// Bytes of a log that are read at once.
+    private static let pieceBytes = 512 << 10
+
+    static func encoded(_ events: [BuildEvent]) throws -> [UInt8] {
+        var bytes: [UInt8] = []
+        for message in StatusBatch.messages(of: events) {
+            let content: [UInt8] = try message.serializedBytes()
+            withUnsafeBytes(of: UInt32(content.count).littleEndian) { bytes.append(contentsOf: $0) }
+            bytes += content
+        }
+        return bytes
+    }
+
+    /// Gives `write` the messages of a record's log, from whichever node has it.
+    static func replay(
+        _ record: Moby_Buildkit_V1_BuildHistoryRecord, from history: any BuildHistory,
+        _ write: (Moby_Buildkit_V1_StatusResponse) async throws -> Void
+    ) async throws {
+        guard record.hasLogs, let log = Digest(record.logs.digest) else { return }
+        var reader = Reader()
+        var offset: Int64 = 0
+        while offset < record.logs.size {
+            let piece = try await history.read(log, from: offset, count: pieceBytes)
+            guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build ends early") }
+            offset += Int64(piece.count)
+            for message in try reader.messages(in: piece) { try await write(message) }
+        }
+    }
+
+    /// Takes the stored bytes in pieces and gives the messages that are complete.
+    struct Reader {
+        private var rest: [UInt8] = []
+
+        /// - Throws: when the bytes are no such log.
+        mutating func messages(
+            in piece: [UInt8]
+        ) throws -> [Moby_Buildkit_V1_StatusResponse] {
+            rest += piece
+            var messages: [Moby_Buildkit_V1_StatusResponse] = []
+            var position = 0
+            while rest.count - position >= 4 {
+                let length = (0..<4).reduce(0) { $0 | Int(rest[position + $1]) << (8 * $1) }
+                guard length <= messageBytesMax else { throw BuildError("the log of this build is damaged") }
+                guard rest.count - position - 4 >= length else { break }
+                let content = rest[position + 4..<position + 4 + length]
+                messages.append(try Moby_Buildkit_V1_StatusResponse(serializedBytes: Array(content)))
+                position += 4 + length
+            }
+            rest.removeFirst(position)
+            return messages
+        }
+    }
+}

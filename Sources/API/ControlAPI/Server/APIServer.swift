@@ -1,0 +1,160 @@
+internal import GRPCCore
+internal import GRPCTransport
+package import Logging
+package import Interfaces
+
+/// Serves a node's clients: BuildKit's Control, LLBBridge and session tunnel, gRPC health and `peerbuild.v1.Cluster`.
+package final class APIServer: Sendable {
+    /// Largest message in either direction, as BuildKit has it.
+    package static let messageBytesMax = 16 << 20
+    /// Flow-control window of a connection and of each stream; at 64 KiB a context upload waits for round trips.
+    static let windowBytes = 4 << 20
+
+    /// For TCP connections without a call.
+    ///
+    /// A Unix socket has none: the docker-container driver of buildx cannot reconnect.
+    private static let idleTimeout = Duration.seconds(600)
+
+    /// The bounds of every connection on which the gateway API is served.
+    static let limits = {
+        var limits = HTTP2Limits()
+        limits.messageBytesMax = messageBytesMax
+        limits.windowBytes = windowBytes
+        return limits
+    }()
+
+    /// The addresses served, with their real ports.
+    package let addresses: [APIAddress]
+
+    /// The builds of all nodes, for the live page.
+    package let records: any RecordedBuilds
+
+    private let sockets: [ListeningSocket]
+    private let servers: [GRPCServer<HTTP2ServerTransport>]
+    private let shutdown: ServerShutdown
+    private let builds: BuildRegistry
+    private let tls: CurrentTLS?
+
+    /// Binds and listens on every address; clients may connect from now on and are answered once `run` is called.
+    ///
+    /// TLS is for TCP only: who may connect to a Unix socket is said by its file mode. Without `running` clients can
+    /// attach to the builds of this server only. The health service answers `NOT_SERVING` while the node `isJoining`.
+    package init(
+        addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
+        tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
+        history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
+        live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(),
+        isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
+    ) throws(APIServerError) {
+        let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
+        let handshakes = HandshakeLog(logger: logger)
+        var sockets: [ListeningSocket] = []
+        var transports: [HTTP2ServerTransport] = []
+        do throws(APIServerError) {
+            for address in addresses {
+                let socket = try inherited.socket(at: address)
+                sockets.append(socket)
+                transports.append(try Self.transport(on: socket, secured, handshakes))
+            }
+        } catch {
+            for socket in sockets { socket.removeName() }
+            throw error
+        }
+        let builds = BuildRegistry()
+        let sessions = SessionRegistry()
+        let shutdown = ServerShutdown()
+        var services: [any RegistrableRPCService] = [
+            ControlService(
+                backend: backend, cache: cache, history: history, builds: builds, sessions: sessions,
+                shutdown: shutdown, watch: BuildWatch(telemetry: telemetry, cluster: cluster, logger: logger),
+                logger: logger),
+            ContentService(history: history),
+            GatewayService(backend: backend, builds: builds, shutdown: shutdown),
+            HealthService(door: door, isJoining: isJoining),
+            ClusterService(cluster: cluster),
+            BuildsService(history: history, own: builds, cluster: running, live: live, door: door, shutdown: shutdown),
+        ]
+        if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
+        records = BuildRecords(history: history, running: running ?? builds)
+        running?.include(builds, at: sockets.map(\.address.description))
+        self.builds = builds
+        self.tls = secured
+        self.shutdown = shutdown
+        self.servers = transports.map {
+            GRPCServer(transport: $0, services: services, interceptors: [DoorInterceptor(door: door)])
+        }
+        self.sockets = sockets
+        self.addresses = sockets.map(\.address)
+    }
+
+    /// Reads the TLS files again for new connections; established ones are not affected.
+    ///
+    /// - Throws: `APIServerError` if a file cannot be used; the previous certificates stay in use.
+    package func reloadTLS() throws(APIServerError) { try tls?.reload() }
+
+    /// The Unix time at which the certificate in use expires; nil without TLS.
+    package var certificateExpiry: Int? { tls?.context.expiry }
+
+    /// Serves until `stop` was called and its time is over, or the task is cancelled.
+    package func run() async throws {
+        defer { for socket in sockets { socket.removeName() } }
+        try await withThrowingTaskGroup(of: Finished.self) { group in
+            for (server, address) in zip(servers, addresses) {
+                group.addTask {
+                    do { try await server.serve() } catch {
+                        if !Task.isCancelled { throw APIServerError.stopped(address, reason: "\(error)") }
+                    }
+                    return .server
+                }
+            }
+            group.addTask {
+                await self.builds.run()
+                return .registry
+            }
+            group.addTask {
+                guard let grace = try? await self.shutdown.grace else { return .grace }
+                for server in self.servers { server.beginGracefulShutdown() }
+                try? await Task.sleep(for: grace)
+                return .grace
+            }
+            // A server ends by itself when it was stopped and its last call is done; the grace ends the rest.
+            var serving = servers.count
+            while serving > 0, let finished = try await group.next() {
+                switch finished {
+                case .server: serving -= 1
+                case .grace: serving = 0
+                case .registry: break
+                }
+            }
+            group.cancelAll()
+        }
+    }
+
+    /// Which child of `run` ended.
+    private enum Finished {
+        case server
+        case grace
+        case registry
+    }
+
+    /// Takes no new connections and ends `run` when the calls under way are done, after `grace` at the latest.
+    package func stop(grace: Duration) { shutdown.begin(grace: grace) }
+
+    /// The socket belongs to the transport, which closes it.
+    private static func transport(
+        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog
+    ) throws(APIServerError) -> HTTP2ServerTransport {
+        let isTCP = if case .tcp = socket.address { true } else { false }
+        var limits = Self.limits
+        if isTCP { limits.idleTimeout = idleTimeout }
+        var provider: HTTP2ServerTransport.TLSProvider?
+        if isTCP, let tls { provider = { tls.context } }
+        do throws(SocketError) {
+            return try HTTP2ServerTransport(
+                listening: socket.descriptor, isShared: socket.isInherited, tls: provider, limits: limits,
+                observer: { handshakes.log($0, client: $1, reason: $2) })
+        } catch {
+            throw .cannotListen(socket.address, call: error.call, reason: error.reason)
+        }
+    }
+}

@@ -1,0 +1,35 @@
+internal import GRPCCore
+internal import GRPCTransport
+internal import Interfaces
+
+/// Turns new clients away from a draining node at their first call, with `Unavailable`.
+///
+/// Clients take that code for a builder that is not there yet: buildx and `buildctl --wait` ask again each second, and
+/// `peerbuild build` goes to its next address.
+struct DoorInterceptor: ServerInterceptor {
+    private static let service = "moby.buildkit.v1.Control"
+    /// The calls with which clients begin.
+    private static let methods: Set<String> = ["Info", "ListWorkers", "Solve", "Status"]
+
+    let door: ClientDoor
+
+    func intercept<Input: Sendable, Output: Sendable>(
+        request: StreamingServerRequest<Input>, context: ServerContext,
+        next:
+            @concurrent @Sendable (StreamingServerRequest<Input>, ServerContext) async throws ->
+            StreamingServerResponse<Output>
+    ) async throws -> StreamingServerResponse<Output> {
+        let method = context.descriptor.method
+        guard context.descriptor.service.fullyQualifiedService == Self.service, Self.methods.contains(method),
+            let caller = context.transportSpecific as? CallerConnection
+        else { return try await next(request, context) }
+        let isBuild = method == "Solve"
+        if let refusal = door.admit(caller.id, isBuild: isBuild, at: .now, isConnected: { caller.isOpen }) {
+            // A client that waits asks with `Info`. Behind a load balancer its next connection leads to another node.
+            if method == "Info" { caller.sendAway() }
+            throw RPCError(code: .unavailable, message: refusal)
+        }
+        defer { if isBuild { door.buildEnded(of: caller.id, at: .now) } }
+        return try await next(request, context)
+    }
+}

@@ -1,0 +1,53 @@
+internal import Protos
+internal import GRPCCore
+internal import Interfaces
+internal import SwiftProtobuf
+
+/// `grpc.health.v1.Health`: a node that answers is serving, unless it turns new clients away or has not joined yet.
+struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
+    /// Services that may be asked for by name; the empty name is the whole server.
+    private static let names: Set<String> = [
+        "", "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge", "peerbuild.v1.Cluster",
+    ]
+
+    /// Between two looks at the door for a client that watches.
+    private static let watchPeriod = Duration.milliseconds(250)
+
+    var door = ClientDoor()
+    var isJoining: @Sendable () -> Bool = { false }
+
+    private var status: Grpc_Health_V1_HealthCheckResponse.ServingStatus {
+        door.refusal == nil && !isJoining() ? .serving : .notServing
+    }
+
+    func check(
+        request: Grpc_Health_V1_HealthCheckRequest, context: ServerContext
+    ) async throws -> Grpc_Health_V1_HealthCheckResponse {
+        guard Self.names.contains(request.service) else {
+            throw RPCError(code: .notFound, message: "unknown service \(request.service)")
+        }
+        return .with { $0.status = status }
+    }
+
+    func list(
+        request: Grpc_Health_V1_HealthListRequest, context: ServerContext
+    ) async throws -> Grpc_Health_V1_HealthListResponse {
+        .with { response in
+            for name in Self.names { response.statuses[name] = .with { $0.status = status } }
+        }
+    }
+
+    /// Sends the state, and again whenever it changes.
+    func watch(
+        request: Grpc_Health_V1_HealthCheckRequest, response: RPCWriter<Grpc_Health_V1_HealthCheckResponse>,
+        context: ServerContext
+    ) async throws {
+        var sent: Grpc_Health_V1_HealthCheckResponse.ServingStatus?
+        while !context.cancellation.isCancelled {
+            let current = Self.names.contains(request.service) ? status : .serviceUnknown
+            if current != sent { try await response.write(.with { $0.status = current }) }
+            sent = current
+            try await Task.sleep(for: Self.watchPeriod)
+        }
+    }
+}

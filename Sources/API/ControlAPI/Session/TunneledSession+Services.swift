@@ -1,0 +1,146 @@
+internal import Protos
+internal import FoundationEssentials
+internal import GRPCCore
+internal import GRPCTransport
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Tasks
+
+/// The small services: secrets, credentials, agents and uploads.
+extension TunneledSession {
+    /// One small question, which the client answers in time or not at all.
+    private func answer<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
+        _ method: MethodDescriptor, _ request: Request, for what: String
+    ) async throws -> Response {
+        guard
+            let answer: Response = try await withTimeLimit(
+                Self.answerPatience, { try await self.call(method, request) })
+        else { throw SessionError.late(what, seconds: Self.answerPatience.components.seconds) }
+        return answer
+    }
+
+    func secret(_ id: String) async throws -> [UInt8]? {
+        do {
+            let answer: Moby_Buildkit_Secrets_V1_GetSecretResponse = try await answer(
+                Moby_Buildkit_Secrets_V1_Secrets.Method.GetSecret.descriptor,
+                Moby_Buildkit_Secrets_V1_GetSecretRequest.with { $0.id = id }, for: "the secret \(id)")
+            guard answer.data.count <= Self.secretBytesMax else {
+                throw SessionError.secretTooLarge(id: id, bytes: answer.data.count)
+            }
+            return Array(answer.data)
+        } catch let error as RPCError where error.code == .notFound || error.code == .unimplemented {
+            return nil
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        guard serves("/moby.filesync.v1.Auth/Credentials") else { return nil }
+        do {
+            let answer: Moby_Filesync_V1_CredentialsResponse = try await answer(
+                Moby_Filesync_V1_Auth.Method.Credentials.descriptor,
+                Moby_Filesync_V1_CredentialsRequest.with { $0.host = host }, for: "the login of \(host)")
+            guard !answer.username.isEmpty || !answer.secret.isEmpty else { return nil }
+            return RegistryCredentials(username: answer.username, secret: answer.secret)
+        } catch let error as RPCError where error.code == .unimplemented {
+            return nil
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard serves("/moby.filesync.v1.Auth/FetchToken") else { return nil }
+        let what = "a token for \(request.host)"
+        do {
+            // With BUILDKIT_NO_CLIENT_TOKEN a client refuses this call, not FetchToken. The key itself is not needed.
+            if serves("/moby.filesync.v1.Auth/GetTokenAuthority") {
+                let _: Moby_Filesync_V1_GetTokenAuthorityResponse = try await answer(
+                    Moby_Filesync_V1_Auth.Method.GetTokenAuthority.descriptor,
+                    Moby_Filesync_V1_GetTokenAuthorityRequest.with { $0.host = request.host }, for: what)
+            }
+            let message = Moby_Filesync_V1_FetchTokenRequest.with {
+                $0.clientID = "peerbuild"
+                $0.host = request.host
+                $0.realm = request.realm
+                $0.service = request.service
+                $0.scopes = request.scopes
+            }
+            let answer: Moby_Filesync_V1_FetchTokenResponse = try await answer(
+                Moby_Filesync_V1_Auth.Method.FetchToken.descriptor, message, for: what)
+            return RegistryToken(text: answer.token, lifetimeSeconds: answer.expiresIn)
+        } catch let error as RPCError where error.code == .unimplemented || error.code == .unavailable {
+            return nil
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+
+    func hasSSHAgent(_ id: String) async throws -> Bool {
+        guard serves("/moby.sshforward.v1.SSH/CheckAgent") else { return false }
+        do {
+            let _: Moby_Sshforward_V1_CheckAgentResponse = try await answer(
+                Moby_Sshforward_V1_SSH.Method.CheckAgent.descriptor,
+                Moby_Sshforward_V1_CheckAgentRequest.with { $0.id = id }, for: "the SSH agent \(id)")
+            return true
+        } catch is RPCError {
+            // Any answer but yes means that the client does not expose the agent; a lost client is another matter.
+            if case let error as SessionError = meaning(of: CancellationError()) { throw error }
+            return false
+        }
+    }
+
+    func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
+        let connection = AgentConnection()
+        runInBackground { [self] in await connection.run(agent: id, on: self) }
+        return connection
+    }
+
+    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter] {
+        do {
+            // Without a limit: the client may read all of the result first. One that has gone ends the session.
+            let answer: Moby_Exporter_V1_FindExportersResponse = try await call(
+                Moby_Exporter_V1_Exporter.Method.FindExporters.descriptor,
+                Moby_Exporter_V1_FindExportersRequest.with {
+                    $0.metadata = metadata.mapValues { Data($0) }
+                    $0.refs = references
+                })
+            return answer.exporters.map { SessionExporter(type: $0.type, attributes: $0.attrs) }
+        } catch let error as RPCError where Self.isWithoutService(error) {
+            return []
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+
+    func finishExport(_ response: [String: String]) async throws {
+        do {
+            let _: Moby_Exporter_V1_FinalizeExportResponse = try await call(
+                Moby_Exporter_V1_Exporter.Method.FinalizeExport.descriptor,
+                Moby_Exporter_V1_FinalizeExportRequest.with { $0.exporterResponse = response })
+        } catch let error as RPCError where Self.isWithoutService(error) {
+            // Most clients only choose exporters.
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+
+    /// Whether the client says that it does not do what it was asked for, which is no failure of the build.
+    private static func isWithoutService(_ error: RPCError) -> Bool {
+        error.code == .unimplemented || error.code == .unavailable
+    }
+
+    func openUpload(path: String, _ body: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        do {
+            try await DuplexCall<Moby_Upload_V1_BytesMessage, Moby_Upload_V1_BytesMessage>.run(
+                Moby_Upload_V1_Upload.Method.Pull.descriptor, on: self,
+                metadata: ["urlpath": .string(path), "urlhost": "buildkit-session"]
+            ) { call in
+                while let message = try await call.receive() { try await body(Array(message.data)) }
+            }
+        } catch {
+            throw meaning(of: error)
+        }
+    }
+}

@@ -1,0 +1,141 @@
+internal import Protos
+internal import GRPCCore
+internal import GRPCTransport
+internal import Logging
+internal import OCI
+internal import Interfaces
+package import Telemetry
+
+/// The places where a server's builds show beside its log.
+package struct APITelemetry: Sendable {
+    let node: String
+    let meters: Meters
+    let spans: SpanQueue?
+
+    /// `node` is the node's name; `spans` is nil without a collector.
+    package init(node: String = "", meters: Meters = Meters(), spans: SpanQueue? = nil) {
+        self.node = node
+        self.meters = meters
+        self.spans = spans
+    }
+}
+
+/// Tells operators of each build: a line of the log at its beginning and its end, BuildKit's metrics, and its span.
+struct BuildWatch: Sendable {
+    typealias Request = Moby_Buildkit_V1_SolveRequest
+
+    /// Longest value in a line of the log.
+    private static let valueBytesMax = 1_024
+    /// The options that say what is built.
+    ///
+    /// Build arguments are not among them, as they may hold secrets.
+    private static let shownOptions = [
+        "target": "target", "filename": "file", "platform": "platform", "context": "context", "vcs:source": "source",
+        "vcs:revision": "revision",
+    ]
+    /// gRPC's codes as Go names them.
+    private static let codes = [
+        "OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound", "AlreadyExists",
+        "PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted", "OutOfRange", "Unimplemented",
+        "Internal", "Unavailable", "DataLoss", "Unauthenticated",
+    ]
+
+    let telemetry: APITelemetry
+    let cluster: any ClusterView
+    let logger: Logger
+
+    /// Runs a call of `Control.Solve` in the scope of its build; `body` leaves the counts of its steps in its argument.
+    func around<Value>(
+        _ request: ServerRequest<Request>, _ context: ServerContext,
+        _ body: (inout StepCounts?) async throws -> Value
+    ) async throws -> Value {
+        let traceparent = request.metadata[stringValues: "traceparent"].first { _ in true } ?? ""
+        var scope = BuildScope(build: request.message.ref, traceparent: traceparent, spans: telemetry.spans)
+        var facts = Self.facts(of: request.message)
+        facts["client"] = (context.transportSpecific as? CallerConnection)?.caller ?? context.remotePeer
+        facts["home"] = telemetry.node
+        var span = scope.spans.map { Span("moby.buildkit.v1.Control/Solve", kind: .server, below: scope.span, in: $0) }
+        scope.span = span?.context ?? scope.span
+        span?.attributes = ["build.ref": scope.build, "rpc.system": "grpc"]
+        for (name, value) in facts { span?.attributes["peerbuild." + name] = value }
+        // Clients probe a builder with builds of their own.
+        let isProbe = request.message.internal
+        return try await BuildScope.$current.withValue(scope) {
+            log("build began", facts, isProbe: isProbe)
+            let began = ContinuousClock.now
+            var steps: StepCounts?
+            let result: Result<Value, any Error>
+            do { result = .success(try await body(&steps)) } catch { result = .failure(error) }
+            var failure: RPCError?
+            if case .failure(let error) = result { failure = error as? RPCError ?? BuildFailure.rpcError(for: error) }
+            let duration = began.duration(to: .now)
+            span?.end(error: failure?.message)
+            if !isProbe { count(failure, steps, duration) }
+            facts.merge(Self.facts(failure, steps, duration)) { $1 }
+            if let steps, let report = await cluster.report(ofBuild: request.message.ref) {
+                facts.merge(Self.places(in: report, failed: failure == nil ? nil : steps.failed)) { $1 }
+            }
+            let verb = failure.map { $0.code == .cancelled ? "was cancelled" : "failed" } ?? "succeeded"
+            log("build \(verb)", facts, isProbe: isProbe)
+            return try result.get()
+        }
+    }
+
+    private func log(_ text: String, _ facts: [String: String], isProbe: Bool) {
+        logger.log(
+            level: isProbe ? .debug : .info, "\(text)",
+            metadata: facts.filter { !$0.value.isEmpty }.mapValues {
+                .string(BuildScope.line($0, bytesMax: Self.valueBytesMax))
+            })
+    }
+
+    private func count(_ failure: RPCError?, _ steps: StepCounts?, _ duration: Duration) {
+        telemetry.meters.note { meters in
+            if let code = failure?.code.rawValue {
+                meters.failed.add(duration)
+                meters.failures[Self.codes.indices.contains(code) ? Self.codes[code] : "Unknown", default: 0] += 1
+            } else {
+                meters.succeeded.add(duration)
+            }
+            guard let steps else { return }
+            let kinds = [
+                "completed": steps.completed, "cached": steps.cached, "total": steps.total, "warnings": steps.warnings,
+            ]
+            for (kind, count) in kinds { meters.steps[kind, default: 0] += UInt64(count) }
+        }
+    }
+
+    /// The nodes that ran steps, each with their number (`a:3,b:1`), and the step that failed with its node.
+    private static func places(in report: BuildReport, failed: VertexProgress?) -> [String: String] {
+        var counts: [String: Int] = [:]
+        for vertex in report.vertices where vertex.outcome == .executed {
+            counts[vertex.node, default: 0] += 1
+        }
+        var facts = ["nodes": counts.sorted { $0.key < $1.key }.map { "\($0.key):\($0.value)" }.joined(separator: ",")]
+        guard let failed else { return facts }
+        facts["step"] = RecordedAttributes.withoutLogins(failed.name)
+        facts["node"] = report.vertices.first { $0.digest == failed.digest.description }?.node
+        return facts
+    }
+
+    private static func facts(of request: Request) -> [String: String] {
+        var facts: [String: String] = [:]
+        for (option, name) in shownOptions {
+            facts[name] = request.frontendAttrs[option].map(RecordedAttributes.withoutLogins)
+        }
+        if !request.frontend.isEmpty { facts["frontend"] = request.frontend }
+        let outputs = request.exporters.map { exporter in
+            exporter.type + (exporter.attrs["name"].map { ":" + $0 } ?? "")
+        }
+        if !outputs.isEmpty { facts["output"] = outputs.joined(separator: ",") }
+        return facts
+    }
+
+    private static func facts(_ failure: RPCError?, _ steps: StepCounts?, _ duration: Duration) -> [String: String] {
+        var facts = ["seconds": "\((duration / .milliseconds(1)).rounded() / 1_000)"]
+        facts["steps"] = steps.map { "\($0.total)" }
+        facts["cached"] = steps.map { "\($0.cached)" }
+        facts["error"] = failure.map { RecordedAttributes.withoutLogins($0.message) }
+        return facts
+    }
+}

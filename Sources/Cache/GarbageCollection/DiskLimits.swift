@@ -1,0 +1,180 @@
+package import Interfaces
+
+/// What an operator decides about a node's disk: policies, which are followed after builds, and a ceiling, which holds always.
+///
+/// What is not said is as in BuildKit: the cache may have 80 % of the disk, at most 100 GB, and a fifth of the disk stays
+/// free. Steps need a disk with room, so the ceiling holds for nodes that collect nothing otherwise, too. A size of 0 is as
+/// good as none.
+package struct DiskLimits: Sendable, Hashable {
+    /// One policy as it is configured.
+    package struct Policy: Sendable, Hashable {
+        package var filters: [String] = []
+        package var takesAll = false
+        /// Nanoseconds; 0 is no such time.
+        package var keepDuration: Int64 = 0
+        package var reserved: DiskSpace?
+        package var maximum: DiskSpace?
+        package var minimumFree: DiskSpace?
+
+        package init() {}
+
+        /// The policy on a disk of `total` bytes.
+        func policy(on total: Int64) -> CollectionPolicy {
+            CollectionPolicy(
+                filters: filters, takesAll: takesAll, keepDuration: keepDuration,
+                reservedBytes: reserved?.bytes(of: total) ?? 0, bytesMax: maximum?.bytes(of: total) ?? 0,
+                freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
+        }
+    }
+
+    /// Whether policies are followed.
+    package var collects = true
+    /// In the order in which they are followed; nil means the usual ones with the limits below.
+    package var policies: [Policy]?
+    package var reserved: DiskSpace?
+    /// The cache's largest size; also the ceiling.
+    package var maximum: DiskSpace?
+    package var minimumFree: DiskSpace?
+    /// How much one step may write; nil is the default, and 0 is no limit.
+    package var step: DiskSpace?
+    /// Nodes that should have each result that is worth keeping, this one included.
+    package var copiesMin = 1
+    /// Seconds that a step has to have taken for its result to be worth keeping.
+    package var copiedCostMin = 10.0
+
+    package init() {}
+
+    // MARK: Policies
+
+    private static let hour: Int64 = 3_600_000_000_000
+    /// Within this time clients' directories and cache mounts are kept while the cache is small.
+    private static let sourcesKept = 48 * hour
+    private static let sourcesBytes: Int64 = 512_000_000
+    private static let everythingKept = 60 * 24 * hour
+    private static let defaultReservedMax: Int64 = 10_000_000_000
+    private static let defaultBytesMax: Int64 = 100_000_000_000
+
+    /// Whether the operator says how much of the disk stays free.
+    var isFreeSpaceAskedFor: Bool { policies != nil || (minimumFree?.bytes(of: .max) ?? 0) > 0 }
+
+    /// What is followed on a disk of `total` bytes, in this order; none when the node collects nothing.
+    package func policies(on total: Int64) -> [CollectionPolicy] {
+        guard collects else { return [] }
+        if let policies {
+            // The operator's own policies replace the usual ones, but not the wish for free space.
+            let free = CollectionPolicy(
+                takesAll: true, reservedBytes: reservedBytes(of: total),
+                freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
+            return policies.map { $0.policy(on: total) } + (free.freeBytesMin > 0 ? [free] : [])
+        }
+        var last = CollectionPolicy(
+            reservedBytes: reservedBytes(of: total), bytesMax: maximum?.bytes(of: total) ?? 0,
+            freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
+        if last == CollectionPolicy() {
+            last.reservedBytes = min(DiskSpace.percent(10).bytes(of: total), Self.defaultReservedMax)
+            last.bytesMax = min(DiskSpace.percent(80).bytes(of: total), Self.defaultBytesMax)
+            last.freeBytesMin = DiskSpace.percent(20).bytes(of: total)
+        }
+        // What is made again most easily goes first, then what nobody has used for long, then whatever there is.
+        let sources = CollectionPolicy(
+            filters: ["type==source.local", "type==exec.cachemount", "type==source.git.checkout"],
+            keepDuration: Self.sourcesKept, bytesMax: Self.sourcesBytes)
+        var (old, all) = (last, last)
+        old.keepDuration = Self.everythingKept
+        all.takesAll = true
+        return [sources, old, last, all]
+    }
+
+    /// No more than the cache may have.
+    private func reservedBytes(of total: Int64) -> Int64 {
+        let (reserved, most) = (reserved?.bytes(of: total) ?? 0, maximum?.bytes(of: total) ?? 0)
+        return most > 0 ? min(reserved, most) : reserved
+    }
+
+    // MARK: Steps
+
+    /// With the default policies, garbage collection keeps half of the cache beside a step that writes up to a third.
+    private static let stepShare = DiskSpace.percent(30)
+    /// A disk of which other programs leave less than this counts as filled by them.
+    private static let usableShareMin = DiskSpace.percent(20)
+
+    /// The disk limit of a step on a disk of `total` bytes, of which other programs leave `share`; nil if there is none.
+    package func stepLimit(on total: Int64, share: Int64) -> StepDiskLimit? {
+        guard let bytes = step?.bytes(of: total) else {
+            // Some file systems report no size.
+            guard total > 0 else { return nil }
+            return StepDiskLimit(
+                bytes: Self.stepShare.bytes(of: share),
+                isReducedByFullDisk: share < Self.usableShareMin.bytes(of: total)
+            )
+        }
+        return bytes > 0 ? StepDiskLimit(bytes: bytes) : nil
+    }
+
+    // MARK: Ceiling
+
+    /// What the disk has free before a step begins, whatever the policies say.
+    private static let floor = DiskSpace.percent(10)
+    /// More than what a disk needs not to be called low, at which steps go to other nodes.
+    private static let floorBytesMax: Int64 = 2 << 30
+    /// The floor is at most this part of what other programs leave: they must not cost a node its whole cache.
+    ///
+    /// With a smaller part more nodes would count as low though they could make room.
+    private static let floorPart: Int64 = 3
+
+    /// The ceiling on a disk of `total` bytes, of which other programs leave `share`.
+    package func ceiling(on total: Int64, share: Int64) -> DiskCeiling {
+        DiskCeiling(
+            bytesMax: maximum.map { $0.bytes(of: total) }.flatMap { $0 > 0 ? $0 : nil },
+            freeBytesMin: min(Self.floor.bytes(of: total), Self.floorBytesMax, max(0, share) / Self.floorPart),
+            reservedBytes: reservedBytes(of: total))
+    }
+}
+
+/// The limits under which work may begin.
+package struct DiskCeiling: Sendable, Hashable {
+    /// Of all that the node keeps; nil is no limit.
+    package var bytesMax: Int64?
+    package var freeBytesMin: Int64
+    /// What the operator wants kept even if other programs fill the disk.
+    package var reservedBytes: Int64
+
+    package init(bytesMax: Int64?, freeBytesMin: Int64, reservedBytes: Int64 = 0) {
+        self.bytesMax = bytesMax
+        self.freeBytesMin = freeBytesMin
+        self.reservedBytes = reservedBytes
+    }
+
+    /// Whether work that needs `room` may begin on a disk with `free` bytes, on which the node has `total`.
+    package func admits(_ room: Int64, total: Int64, free: Int64) -> Bool {
+        guard free - room >= freeBytesMin else { return false }
+        return bytesMax.map { total + room <= $0 } ?? true
+    }
+
+    /// A collection goes on to this part below the ceiling: the next step would have to wait for another one otherwise.
+    private static let slackPart: Int64 = 10
+    /// It leaves this part more than the floor, for the same reason.
+    private static let freeSlackPart: Int64 = 2
+
+    /// What makes so much room, whatever it takes but the reserve.
+    package func policy(for room: Int64) -> CollectionPolicy {
+        // At least 1: 0 would be no limit.
+        CollectionPolicy(
+            takesAll: true, reservedBytes: reservedBytes,
+            bytesMax: bytesMax.map { max(1, $0 - $0 / Self.slackPart - room) } ?? 0,
+            freeBytesMin: freeBytesMin + freeBytesMin / Self.freeSlackPart + room)
+    }
+}
+
+extension CollectionPolicy {
+    /// The policy on a disk of which other programs leave `share` bytes: free space that no collection can make is no aim.
+    ///
+    /// The cache keeps half of what they leave then, as it would go as a whole otherwise, and in vain. Where nobody has asked
+    /// for that much free space, it always keeps half.
+    func within(_ share: Int64, isAskedFor: Bool) -> CollectionPolicy {
+        guard freeBytesMin > (isAskedFor ? share : share / 2) else { return self }
+        var policy = self
+        policy.freeBytesMin = max(1, share / 2)
+        return policy
+    }
+}

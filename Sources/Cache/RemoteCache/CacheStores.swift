@@ -1,0 +1,65 @@
+internal import HTTP
+internal import Images
+internal import OCI
+package import Interfaces
+package import Registry
+
+/// Opens the places that the caches of one client's build are in.
+///
+/// A node that has a blob and not the client opens the same `CacheTarget` with its proxy of the session; only
+/// directories of the client's are open at its home node alone.
+package struct CacheStores: Sendable {
+    private let registry: RegistryClient
+    private let session: (any StepSession)?
+
+    package init(registry: RegistryClient, session: (any StepSession)?) {
+        self.registry = registry
+        self.session = session
+    }
+
+    /// The place that a `--cache-from` names.
+    package func reader(of target: CacheTarget) throws -> any CacheReader {
+        switch target.place {
+        case .registry(let reference, let isInsecure):
+            let repository = repository(reference, isInsecure)
+            return ManifestCache(blobs: RegistryBlobs(repository)) { try await repository.resolve() }
+        case .directory(let path, let manifest):
+            guard let manifest else {
+                throw CacheOptionError.missing(
+                    "local cache importer requires explicit digest", remedy: "the directory has no index.json")
+            }
+            let store = try directory(path)
+            let name = "the directory \(path) of the client"
+            return ManifestCache(blobs: SessionBlobs(store, name: name)) {
+                guard let size = try await store.size(of: manifest) else {
+                    throw CacheStoreError.missing(manifest, place: name)
+                }
+                return Descriptor(mediaType: MediaType.ociIndex, digest: manifest, size: size)
+            }
+        case .inline: throw CacheOptionError.unknownType("inline", isExport: false)
+        case .github(let place): return try GitHubCache(place, limits: registry.limits)
+        case .bucket(let place): return BucketCache(place, limits: registry.limits)
+        }
+    }
+
+    /// The place that a `--cache-to` names; nil for `inline`, whose cache goes into the images themselves.
+    package func writer(to target: CacheTarget) throws -> (any CacheWriter)? {
+        switch target.place {
+        case .registry(let reference, let isInsecure):
+            RegistryCacheWriter(repository: repository(reference, isInsecure), layout: target.layout)
+        case .directory(let path, _): DirectoryCacheWriter(store: try directory(path), layout: target.layout)
+        case .inline: nil
+        case .github(let place): try GitHubCache(place, limits: registry.limits)
+        case .bucket(let place): BucketCache(place, limits: registry.limits)
+        }
+    }
+
+    private func repository(_ reference: Reference, _ isInsecure: Bool) -> Repository {
+        registry.repository(of: reference, credentials: SessionCredentials(session), isInsecure: isInsecure)
+    }
+
+    private func directory(_ path: String) throws -> any SessionContentStore {
+        guard let client = session as? any ClientSession else { throw CacheStoreError.noSession }
+        return client.contentStore("local:" + path)
+    }
+}

@@ -1,0 +1,149 @@
+internal import Foundation
+package import Images
+package import OCI
+package import Interfaces
+
+/// What one `--cache-to` or `--cache-from` says, checked as a whole.
+package struct CacheTarget: Sendable, Hashable {
+    /// Which steps are written.
+    package enum Mode: String, Sendable, Hashable {
+        /// Those whose layers the result has.
+        case min
+        /// All.
+        case max
+    }
+
+    /// Where the cache is.
+    package enum Place: Sendable, Hashable {
+        case registry(Reference, isInsecure: Bool)
+        /// A directory of the client's; reading needs the digest of the manifest.
+        case directory(String, manifest: Digest?)
+        /// In the configs of the images that the build exports; written only.
+        case inline
+        case github(GitHubPlace)
+        case bucket(BucketPlace)
+    }
+
+    /// The form of the manifest in a registry or directory.
+    package struct Layout: Sendable, Hashable {
+        package var usesOCITypes = true
+        /// An image manifest; otherwise an index whose entries are blobs.
+        package var isImageManifest = true
+    }
+
+    package var place: Place
+    package var layout = Layout()
+    package var mode = Mode.min
+    package var ignoresErrors = false
+    package var compression = LayerCompression(.gzip)
+    /// Pack also those layers anew that have another compression.
+    package var isCompressionForced = false
+    /// What of the attributes has no effect, each in words for the user.
+    package var remarks: [String] = []
+
+    /// Reads a `--cache-to`.
+    package init(exporting option: CacheOption) throws {
+        try self.init(option, isExport: true)
+        let attributes = CacheAttributes(values: option.attributes)
+        if let text = attributes["mode"], !text.isEmpty {
+            guard let mode = Mode(rawValue: text) else {
+                throw CacheOptionError.value(name: "mode", value: text, remedy: "use min or max")
+            }
+            self.mode = mode
+        }
+        ignoresErrors = try attributes.flag("ignore-error") ?? false
+        switch place {
+        case .registry, .directory: try readLayout(attributes)
+        case .inline, .github, .bucket: break
+        }
+    }
+
+    /// Reads a `--cache-from`.
+    package init(importing option: CacheOption) throws {
+        try self.init(option, isExport: false)
+        if case .inline = place {
+            throw CacheOptionError.unsupported(
+                "cache imports of type inline are read from the image itself: use type=registry,ref=IMAGE")
+        }
+    }
+
+    private init(_ option: CacheOption, isExport: Bool) throws {
+        let attributes = CacheAttributes(values: option.attributes)
+        switch option.type {
+        case "registry": place = try Self.registry(attributes)
+        case "local": place = try Self.directory(attributes, isExport: isExport)
+        case "inline": place = .inline
+        case "gha": place = .github(try GitHubPlace(attributes))
+        case "s3": place = .bucket(try BucketPlace(attributes, environment: ProcessInfo.processInfo.environment))
+        case "azblob":
+            throw CacheOptionError.unsupported(
+                "caches of type azblob are not supported; use registry, local, gha or s3")
+        default: throw CacheOptionError.unknownType(option.type, isExport: isExport)
+        }
+        let known = Self.common.union(Self.known[option.type] ?? [])
+        remarks = option.attributes.keys.sorted().filter { !known.contains($0) }.map {
+            "attribute \($0) of a cache of type \(option.type) is not known and has no effect"
+        }
+    }
+
+    private mutating func readLayout(_ attributes: CacheAttributes) throws {
+        compression = try LayerCompression(attributes: attributes.values)
+        if attributes["force-compression"] == "" {
+            isCompressionForced = true
+        } else {
+            isCompressionForced = try attributes.flag("force-compression") ?? false
+        }
+        layout.usesOCITypes = try attributes.flag("oci-mediatypes") ?? true
+        layout.isImageManifest = try attributes.flag("image-manifest") ?? layout.usesOCITypes
+        guard layout.usesOCITypes || !layout.isImageManifest else {
+            throw CacheOptionError.unsupported(
+                "invalid configuration for remote cache, OCI mediatypes are required for image-manifest cache format; "
+                    + "leave out oci-mediatypes=false")
+        }
+    }
+
+    // MARK: Places
+
+    private static func registry(_ attributes: CacheAttributes) throws -> Place {
+        let name = try attributes.required("ref", "missing ref", remedy: "add ref=REGISTRY/REPOSITORY:TAG")
+        return .registry(
+            try Reference(parsing: name), isInsecure: try attributes.flag("registry.insecure") ?? false)
+    }
+
+    private static func directory(_ attributes: CacheAttributes, isExport: Bool) throws -> Place {
+        let path: String
+        var digest: Digest?
+        if isExport {
+            path = try attributes.required(
+                "dest", "local cache exporter requires dest", remedy: "add dest=DIRECTORY")
+        } else {
+            path = try attributes.required("src", "local cache importer requires src", remedy: "add src=DIRECTORY")
+            let text = try attributes.required(
+                "digest", "local cache importer requires explicit digest",
+                remedy: "the directory has no index.json that names one")
+            digest = Digest(text)
+            guard digest != nil else {
+                throw CacheOptionError.value(name: "digest", value: text, remedy: "use sha256: and 64 hex digits")
+            }
+        }
+        // The path travels as a header, for which gRPC allows no others.
+        guard path.utf8.allSatisfy({ (0x20...0x7e).contains($0) }) else {
+            throw CacheOptionError.value(
+                name: isExport ? "dest" : "src", value: path,
+                remedy: "it contains value with non-printable ASCII characters; use a directory with a plain name")
+        }
+        return .directory(path, manifest: digest)
+    }
+
+    // MARK: Known attributes
+
+    private static let common: Set<String> = ["mode", "ignore-error"]
+    private static let layout: Set<String> = [
+        "oci-mediatypes", "image-manifest", "compression", "compression-level", "force-compression",
+    ]
+    private static let known: [String: Set<String>] = [
+        "registry": layout.union(["ref", "registry.insecure"]),
+        "local": layout.union(["src", "dest", "tag", "digest", "reset"]),
+        "gha": GitHubPlace.attributes, "s3": BucketPlace.attributes,
+    ]
+}

@@ -1,0 +1,49 @@
+internal import ClusterModel
+internal import Execution
+internal import LLB
+internal import Cluster
+internal import Interfaces
+internal import Worker
+
+/// Containers that a client starts by hand: they run on this node, wherever the trees that they show were made.
+extension Build {
+    func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
+        try await untilStopped { [self] in
+            let held = HeldLayers(node.snapshots)
+            do { return try await openContainer(wanted, in: held) } catch {
+                held.release()
+                throw error
+            }
+        }
+    }
+
+    private func openContainer(_ wanted: ContainerRequest, in held: HeldLayers) async throws -> StepContainer {
+        var trees: [LayerChain?] = []
+        for mount in wanted.mounts {
+            switch mount.tree {
+            case .none: trees.append(nil)
+            case .reference(let reference):
+                trees.append(reference.isScratch ? nil : try await localTree(of: reference, in: held))
+            case .ofFailure(let id): trees.append(try await failures.localTree(id, in: held, node.fetcher))
+            }
+        }
+        // The build may have entitlements that only other nodes allow.
+        let entitlements = request.entitlements.filter {
+            !NodeCapabilities.entitlementNames.contains($0) || node.capabilities.entitlements.contains($0)
+        }
+        var context = OperationContext(session: request.session, entitlements: entitlements)
+        context.diskLimit = await node.disk.stepLimit
+        let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
+            [containers] container in
+            held.release()
+            containers.remove(container)
+        }
+        guard containers.add(container) else {
+            try? await container.release()
+            throw BuildError(
+                "the build is over, or has \(OpenContainers.containersMax) containers; release those that are done")
+        }
+        node.jobs.start { await container.serveAgents() }
+        return container
+    }
+}

@@ -1,0 +1,471 @@
+internal import ClusterModel
+internal import ContentStore
+internal import Execution
+internal import Foundation
+internal import Images
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Provenance
+internal import Snapshots
+internal import Solver
+internal import SourcePolicies
+internal import Synchronization
+internal import Tasks
+
+/// A build at its home node, from its registration to its exporter response.
+final class Build: BuildHandle {
+    let request: BuildRequest
+    let progress = BuildProgress()
+    /// Lost when the build moves to another home.
+    let link = AskerLink()
+
+    /// Caches outside the cluster that the build reads, each once, and what was made of them.
+    private let caches = Mutex<(options: Set<CacheOption>, imports: [CacheImports])>(([], []))
+    /// Which requests its results came from, for their provenance.
+    let requests: RequestLog
+    /// What the client runs by hand, and what it may look into.
+    let containers = OpenContainers()
+    let failures: FailureTrees
+
+    let node: HomeParts
+    private let keys: VertexKeys
+    private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
+    private let count = Mutex(0)
+    private let onEnd: @Sendable (Build) async -> Void
+    private let isOver = Mutex(false)
+    private let exports = Mutex<[Int: [String: String]]>([:])
+    /// Nil until somebody has begun to write it.
+    private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
+    /// Made at the end, for the build's record.
+    private let inputs = Mutex<InputRecording?>(nil)
+    /// Caches that a client may name, one definition after the other.
+    private static let cachesMax = 256
+    /// Longest wait for a provenance that only the build's record needs.
+    private static let recordPatience = Duration.seconds(3)
+    /// Blobs that it has touched are not collected until it is over.
+    private let blobs: BlobUse
+    /// Why this node ended the build, for its client; pending unless it did.
+    private let stopReason = Promise<String>()
+
+    init(_ request: BuildRequest, node: HomeParts, onEnd: @escaping @Sendable (Build) async -> Void) {
+        self.request = request
+        self.node = node
+        self.onEnd = onEnd
+        blobs = node.blobs.use()
+        failures = FailureTrees(HeldLayers(node.snapshots))
+        keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
+        requests = RequestLog(
+            RequestLog.Call(
+                frontend: request.frontend, attributes: request.attributes,
+                inputs: node.madeInputs.requests(for: request.inputs)))
+    }
+
+    // MARK: Caches
+
+    /// Caches outside the cluster that the build reads.
+    var imports: [CacheImports] { caches.withLock(\.imports) }
+
+    /// Takes those caches up that the build does not read yet; nil when there are none.
+    ///
+    /// Clients name the same ones for the build, for its frontend, and with each definition.
+    func open(_ options: [CacheOption]) -> CacheImports? {
+        caches.withLock { caches in
+            let new = options.filter { caches.options.insert($0).inserted }
+            guard !new.isEmpty else { return nil }
+            let imports = node.imports(new, session: request.session, keys: keys, progress: progress)
+            caches.imports.append(imports)
+            return imports
+        }
+    }
+
+    func read(_ caches: [CacheOption]) async throws {
+        guard self.caches.withLock({ $0.options.union(caches).count }) <= Self.cachesMax else {
+            throw BuildError("a build reads \(Self.cachesMax) caches at most; name fewer with --cache-from")
+        }
+        guard let imports = open(caches) else { return }
+        await node.solver.add(imports, to: request.reference)
+    }
+
+    // MARK: References
+
+    func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
+        guard !definition.def.isEmpty else { return .scratch }
+        let graph = try await untilStopped { [policy] in try await policy.pass(definition, policies) }
+        // Before any lookup: a cached result, or another build's run, is no way around --allow.
+        for vertex in graph.vertices {
+            guard case .exec(let exec) = vertex.operation.op,
+                let name = exec.requiredEntitlements.first(where: { !request.entitlements.contains($0) })
+            else { continue }
+            throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
+        }
+        progress.announce(graph)
+        let number = count.withLock { count in
+            count += 1
+            return count
+        }
+        let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
+        references.withLock { $0[reference.id] = (graph, definition) }
+        requests.note(reference: reference.id)
+        return reference
+    }
+
+    /// The graphs of all its references, by id.
+    var graphs: [String: DefinitionGraph] { references.withLock { $0.mapValues(\.graph) } }
+
+    func evaluate(_ reference: BuildReference) async throws {
+        _ = try await untilStopped { try await self.tree(of: reference) }
+    }
+
+    /// The tree of a reference, wherever its layers are; scratch for the empty one.
+    func tree(of reference: BuildReference) async throws -> Assignment.Input {
+        guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
+        guard let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target else {
+            throw BuildError("no such ref: \(reference.id)")
+        }
+        do {
+            return try await node.solver.result(of: target, in: graph, for: request.reference)
+        } catch let error as SolveFailure {
+            throw buildError(error)
+        }
+    }
+
+    /// The edge that a reference stands for; nil for scratch, and for a reference of another build.
+    func target(of reference: BuildReference) -> Edge? {
+        references.withLock { $0[reference.id]?.graph.target }
+    }
+
+    func untilStopped<Value: Sendable>(
+        _ body: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        do {
+            return try await withThrowingTaskGroup(of: Value.self) { group in
+                group.addTask(operation: body)
+                group.addTask { throw BuildError(try await self.stopReason.value) }
+                defer { group.cancelAll() }
+                guard let value = try await group.next() else { throw CancellationError() }
+                return value
+            }
+        } catch {
+            // The part itself may have failed first, of what it stood on.
+            guard let reason = try? stopReason.outcome?.get() else { throw error }
+            throw BuildError(reason)
+        }
+    }
+
+    /// A failure with the places in the sources that its vertex came from.
+    private func buildError(_ failure: SolveFailure) -> BuildError {
+        let graphs = references.withLock { $0.values.map(\.graph) }
+        let sources =
+            graphs.lazy.compactMap { graph in
+                graph.vertex(failure.vertex) == nil ? nil : graph.locations(of: failure.vertex)
+            }.first { !$0.isEmpty } ?? []
+        var error = BuildError(
+            failure.failure.message, vertex: failure.vertex, exitCode: failure.failure.exitCode,
+            sources: sources.map { BuildError.SourceLocation(info: $0.info, ranges: $0.ranges) })
+        error.isCancelled = failure.failure.isCancelled
+        error.step = graphs.lazy.compactMap { $0.vertex(failure.vertex) }.first.map { vertex in
+            var step = BuildError.FailedStep(
+                operation: vertex.operation, description: vertex.metadata.description_p,
+                unreadInput: failure.failure.unreadInput)
+            (step.inputIDs, step.mountIDs) = failures.details(of: failure.failure, operation: vertex.operation)
+            step.failedAction = failure.failure.action
+            return step
+        }
+        return error
+    }
+
+    /// The tree of a reference with all its layers on this node, where `held` keeps them.
+    func localTree(of reference: BuildReference, in held: HeldLayers) async throws -> LayerChain {
+        for _ in 0..<Solver.resultsLostMax {
+            let incidents = node.integrity.incidents
+            try await node.integrity.waitForRepairs()
+            let tree = try await tree(of: reference)
+            if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
+            do {
+                let (_, moved) = try await HomeDiskFull.explaining("its result", at: node.snapshots.root) {
+                    try await TransferTally.counting {
+                        try await node.fetcher.hold(TreeReading(tree: tree, selections: nil), in: held)
+                    }
+                }
+                progress.addExport(moved)
+                // A holder that sent wrong bytes may have revoked this result.
+                guard node.integrity.incidents == incidents else { continue }
+                if let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target {
+                    await node.solver.adopt(
+                        target, for: request.reference, name: graph.vertex(target.vertex)?.name ?? "")
+                }
+                return tree.chain
+            } catch let error as LayersUnavailable {
+                // The holder died after it had answered: another one is found, or the tree is made anew.
+                node.logger.warning("a result was lost; looking for it again", metadata: ["error": "\(error)"])
+                guard let target = references.withLock({ $0[reference.id]?.graph.target }) else { throw error }
+                await node.solver.resultLost(target, for: request.reference)
+            }
+        }
+        throw BuildError("the nodes that held the result of this build are gone; submit it again")
+    }
+
+    // MARK: Reading
+
+    func readFile(_ reference: BuildReference, path: String, range: Range<Int64>?) async throws -> [UInt8] {
+        try await reading(reference) { try $0.readFile(path, range: range, of: $1) }
+    }
+
+    func stat(_ reference: BuildReference, path: String) async throws -> FileStat {
+        try await reading(reference) { try $0.stat(path, of: $1) }
+    }
+
+    func readDirectory(_ reference: BuildReference, path: String, pattern: String?) async throws -> [FileStat] {
+        try await reading(reference) { try $0.list(path, pattern: pattern, of: $1) }
+    }
+
+    /// The latest time of the files of a result, in seconds since 1970; nil when it has none.
+    func newestFileTime(of reference: BuildReference) async throws -> Int64? {
+        try await reading(reference) { try $0.newestFileTime(of: $1) }
+    }
+
+    /// Reads of a result's tree, whose layers are on this node meanwhile.
+    func reading<Value>(
+        _ reference: BuildReference, _ body: (ResultReader, LayerChain) throws -> Value
+    ) async throws -> Value {
+        let held = HeldLayers(node.snapshots)
+        defer { held.release() }
+        return try await DamagedData.retrying { _ in
+            let chain = try await localTree(of: reference, in: held)
+            return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
+        }
+    }
+
+    func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource {
+        try await resolve(query, policies: policies, shownBy: nil)
+    }
+
+    /// What a source, as policies leave it, is now; waits are shown at the vertex `shownBy`.
+    func resolve(
+        _ query: SourceQuery, policies: [SourcePolicy] = [], shownBy vertex: Digest?
+    ) async throws -> ResolvedSource {
+        var query = query
+        query.source = try await policy.pass(query, policies)
+        let resolved = try await resolveAdmitted(query, shownBy: vertex)
+        requests.note(resolved, platform: query.platform ?? .host)
+        return resolved
+    }
+
+    /// What the policies of this build make of its sources.
+    private var policy: BuildPolicy {
+        BuildPolicy(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
+    }
+
+    private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
+        let source = query.source
+        var session = request.session
+        if let named = SourceSession(of: source), named.id != session?.id {
+            session = try await request.findSession(named.id)
+            guard session != nil else { throw SourceSessionMissing(source: source.identifier, session: named.id) }
+        }
+        var resolved = try await node.metadata.resolve(
+            source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
+            session: session
+        ) { [progress] id, name, current, total, done in
+            guard let vertex else { return }
+            progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+        }
+        if !query.needsConfig { resolved.config = [] }
+        try await node.metadata.addEvidence(for: query, to: &resolved, session: session)
+        return resolved
+    }
+
+    // MARK: Provenance
+
+    func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] {
+        try await provenance.withLock { $0 }?.value ?? [:]
+    }
+
+    /// Keeps the provenance that the client asked for, by platform id, for the build's record.
+    func keep(provenance texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult) {
+        let kept = Promise<[String: RecordedStatement]>()
+        kept.fulfil(Self.statements(texts, predicateType, of: result))
+        provenance.withLock { $0 = kept }
+    }
+
+    private static func statements(
+        _ texts: [String: [UInt8]], _ predicateType: String, of result: BuildResult
+    ) -> [String: RecordedStatement] {
+        texts.reduce(into: [:]) {
+            $0[result.isMultiPlatform ? $1.key : ""] = RecordedStatement(
+                predicateType: predicateType, predicate: $1.value)
+        }
+    }
+
+    /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
+    private func recordProvenance(of result: BuildResult, at node: HomeParts) async {
+        guard !request.isInternal, provenance.withLock({ $0 == nil }),
+            let write = try? await withTimeLimit(
+                Self.recordPatience, orThrow: CancellationError(),
+                { try await ProvenanceWriter(build: self, node: node).recorded(of: result) })
+        else { return }
+        let written = Promise<[String: RecordedStatement]>()
+        provenance.withLock { $0 = written }
+        // Beside the end of the build and the other parts of its record, for all of which the client waits.
+        BlockingThread.detach {
+            written.fulfil(
+                Self.statements((try? write()) ?? [:], ProvenanceOptions().version.predicateType, of: result))
+        }
+    }
+
+    // MARK: Frontend
+
+    func runFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
+    ) async throws -> BuildResult {
+        try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
+            try await self.untilStopped { [node] in
+                try await FrontendRun(build: self, node: node).run(name, attributes: attributes, inputs: inputs)
+            }
+        }
+    }
+
+    func recordingFrontend(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
+        _ body: () async throws -> BuildResult
+    ) async throws -> BuildResult {
+        let call = RequestLog.Call(
+            frontend: name, attributes: attributes, inputs: node.madeInputs.requests(for: inputs))
+        let result = try await requests.recording(call, body)
+        node.madeInputs.add(result, of: call, by: request.reference)
+        return result
+    }
+
+    // MARK: The end
+
+    func run(exporting result: BuildResult) async throws -> [String: String] {
+        failures.close()
+        do {
+            let response = try await untilStopped { [node, keys] in
+                let caches = try CacheExports(build: self, node: node, keys: keys)
+                let scanned = try await SBOMScan(build: self, node: node)
+                    .added(to: result, attributes: self.request.attributes)
+                let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
+                async let recorded: Void = self.recordProvenance(of: result, at: node)
+                let cached = try await caches.run(result)
+                await recorded
+                return response.merging(cached) { own, _ in own }
+            }
+            await end()
+            return response
+        } catch {
+            await end(failure: "\(error)")
+            throw error
+        }
+    }
+
+    var exportResponses: [Int: [String: String]] { exports.withLock(\.self) }
+
+    func noteExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
+
+    /// One platform's result, wherever its layers are.
+    struct Tree: Sendable {
+        /// Empty for a result without platforms.
+        var platform: String
+        var reference: BuildReference
+        var tree: Assignment.Input
+        /// What is stated about it.
+        var statements: [StatementDraft] = []
+    }
+
+    /// The trees of a result, by platform id.
+    func trees(of result: BuildResult) async throws -> [Tree] {
+        // A scanner that fails is no failure of an exporter.
+        if !result.attestations.isEmpty { try await evaluateAll(result) }
+        switch result.references {
+        case .none: return []
+        case .single(let reference):
+            return [Tree(platform: "", reference: reference, tree: try await tree(of: reference))]
+        case .platforms(let references):
+            return try await withThrowingTaskGroup(of: Tree.self) { group in
+                for (platform, reference) in references {
+                    group.addTask {
+                        Tree(platform: platform, reference: reference, tree: try await self.tree(of: reference))
+                    }
+                }
+                var trees: [Tree] = []
+                for try await tree in group { trees.append(tree) }
+                let order = result.platformOrder
+                return trees.sorted {
+                    (order[$0.platform] ?? .max, $0.platform) < (order[$1.platform] ?? .max, $1.platform)
+                }
+            }
+        }
+    }
+
+    /// The same trees with all their layers on this node, where `held` keeps them.
+    func fetch(_ trees: [Tree], in held: HeldLayers) async throws -> [Tree] {
+        var local: [Tree] = []
+        for var tree in trees {
+            let chain = try await localTree(of: tree.reference, in: held)
+            tree.tree = Assignment.Input(chain: chain, holders: [node.dialer.selfID])
+            local.append(tree)
+        }
+        return local
+    }
+
+    /// Throws `DamagedData` if a tree is no longer the result of its reference, as after a revocation.
+    func checkCurrent(_ trees: [Tree]) async throws {
+        for known in trees {
+            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw DamagedData() }
+        }
+    }
+
+    /// Runs everything that the result and its attestations need; the trees stay where they are.
+    func evaluateAll(_ result: BuildResult) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            for reference in result.allReferences { group.addTask { try await self.evaluate(reference) } }
+            try await group.waitForAll()
+        }
+    }
+
+    func abandon(reason: String) async { await end(failure: reason) }
+
+    func handOver() async {
+        link.lose()
+        await stop(reason: "node \(node.dialer.name(of: node.dialer.selfID)) drains, and has handed the build over")
+    }
+
+    /// Ends the build for a reason of this node's; its client hears it.
+    func stop(reason: String) async {
+        stopReason.fulfil(reason)
+        await end(failure: reason)
+    }
+
+    private func end(failure: String? = nil) async {
+        let isFirst = isOver.withLock { over in
+            defer { over = true }
+            return !over
+        }
+        guard isFirst else { return }
+        await containers.end()
+        failures.end()
+        await closeStory(failure: failure)
+        if !request.isInternal {
+            let recording = await InputRecording(of: self)
+            inputs.withLock { $0 = recording }
+        }
+        await node.solver.end(request.reference)
+        node.madeInputs.forget(request.reference)
+        blobs.end()
+        progress.closeOpenVertices()
+        progress.log.end()
+        await onEnd(self)
+    }
+
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
+        inputs.withLock { $0.take() }?.recorded(masks)
+    }
+
+    func events() -> AsyncStream<BuildEvent> { progress.log.events() }
+
+    func warn(_ warning: BuildWarning) async { progress.log.append(.warning(warning)) }
+}

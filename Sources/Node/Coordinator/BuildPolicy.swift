@@ -1,0 +1,149 @@
+internal import GitSource
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import SourcePolicies
+
+/// What the policies of a build make of its sources: rules in the request, then the client's own decisions.
+///
+/// They are asked at the home node before anything is known of a source, so that no cache key, record or other node
+/// ever sees one that they refuse or replace.
+struct BuildPolicy: Sendable {
+    /// Most questions about one source, conversions included; a policy may go round in circles.
+    static let questionsMax = 10
+    /// Most sources of a graph that the client is asked about at once.
+    static let sourcesAtOnceMax = 64
+
+    let request: BuildRequest
+    /// Finds out what a policy wants to know of a source.
+    let resolve: @Sendable (SourceQuery) async throws -> ResolvedSource
+
+    /// The checked graph of a definition, with the sources that its policies and `more` leave in it.
+    func pass(_ definition: Pb_Definition, _ more: [SourcePolicy]) async throws -> DefinitionGraph {
+        let graph = try DefinitionGraph(definition)
+        let rules = SourceRules(request.sourcePolicies + more)
+        guard isNeeded(rules) else { return graph }
+        let sources = graph.vertices.filter { if case .source = $0.operation.op { true } else { false } }
+        let replaced = try await withThrowingTaskGroup(of: (Vertex, Pb_SourceOp).self) { group in
+            var open = sources.makeIterator()
+            var replaced: [Digest: Pb_SourceOp] = [:]
+            for _ in 0..<Self.sourcesAtOnceMax {
+                guard let vertex = open.next() else { break }
+                group.addTask { (vertex, try await pass(vertex, in: graph, rules)) }
+            }
+            while let (vertex, source) = try await group.next() {
+                if source != vertex.operation.source { replaced[vertex.digest] = source }
+                guard let vertex = open.next() else { continue }
+                group.addTask { (vertex, try await pass(vertex, in: graph, rules)) }
+            }
+            return replaced
+        }
+        return replaced.isEmpty ? graph : try DefinitionGraph(try definition.replacing(replaced))
+    }
+
+    private func pass(_ vertex: Vertex, in graph: DefinitionGraph, _ rules: SourceRules) async throws -> Pb_SourceOp {
+        do {
+            return try await pass(SourceQuery(vertex.operation.source, platform: vertex.platform), rules)
+        } catch {
+            try Task.checkCancellation()
+            var failure = error as? BuildError ?? BuildError("\(error)")
+            failure.message = "error evaluating the source policy: " + failure.message
+            failure.sources = graph.locations(of: vertex.digest).map {
+                BuildError.SourceLocation(info: $0.info, ranges: $0.ranges)
+            }
+            throw failure
+        }
+    }
+
+    /// What is read in place of a source that is asked for by itself.
+    func pass(_ query: SourceQuery, _ more: [SourcePolicy]) async throws -> Pb_SourceOp {
+        let rules = SourceRules(request.sourcePolicies + more)
+        guard isNeeded(rules) else { return query.source }
+        do {
+            return try await pass(query, rules)
+        } catch {
+            try Task.checkCancellation()
+            var failure = error as? BuildError ?? BuildError("\(error)")
+            failure.message = "could not resolve image due to policy: " + failure.message
+            throw failure
+        }
+    }
+
+    private func isNeeded(_ rules: SourceRules) -> Bool { !rules.isEmpty || !request.policySession.isEmpty }
+
+    private func pass(_ query: SourceQuery, _ rules: SourceRules) async throws -> Pb_SourceOp {
+        var source = try Self.apply(rules, to: query.source)
+        guard !request.policySession.isEmpty else { return source }
+        let client = try await client()
+        var known: ResolvedSource?
+        for _ in 0..<Self.questionsMax {
+            switch try await client.checkPolicy(of: source, platform: query.platform, known: known) {
+            case .allow: return source
+            case .deny(let action, let messages):
+                // Clients look for these words.
+                var error = BuildError("source \"\(source.identifier)\" not allowed by policy: action \(action)")
+                error.denyMessages = messages
+                throw error
+            case .convert(let other):
+                source = try Self.apply(rules, to: other)
+                known = nil
+            case .ask(let question):
+                guard question.source.identifier == source.identifier, question.source.attrs == source.attrs else {
+                    throw BuildError(
+                        "policy requested different source identifier: "
+                            + "\"\(question.source.identifier)\" != \"\(source.identifier)\"")
+                }
+                known = try await resolve(question)
+            }
+        }
+        throw BuildError("too many policy requests: no decision about \(source.identifier) after \(Self.questionsMax)")
+    }
+
+    private func client() async throws -> any ClientSession {
+        if let session = request.session, session.id == request.policySession { return session }
+        guard let session = try await request.findSession(request.policySession) else {
+            throw BuildError(
+                "no active session for \(request.policySession): context deadline exceeded; "
+                    + "it is the one that decides about the build's sources")
+        }
+        return session
+    }
+
+    /// What the rules make of a source by each of its names: one that refuses it is enough.
+    private static func apply(_ rules: SourceRules, to source: Pb_SourceOp) throws -> Pb_SourceOp {
+        var names = spellings(of: source)
+        let last = names.removeLast()
+        for name in names {
+            let ruled = try rules.apply(to: name)
+            // The rest of the rules is for what is read instead.
+            if ruled != name { return try rules.apply(to: spellings(of: ruled).last ?? ruled) }
+        }
+        return try rules.apply(to: last)
+    }
+
+    /// Images by their full names, and repositories by what is read of them: rules name them so.
+    ///
+    /// - Returns: at least one; the last is the same however the client writes the host.
+    private static func spellings(of source: Pb_SourceOp) -> [Pb_SourceOp] {
+        let scheme = "docker-image://"
+        var result = source
+        if source.identifier.hasPrefix(scheme) {
+            let reference = try? Reference(parsing: String(source.identifier.dropFirst(scheme.count)))
+            if let reference { result.identifier = scheme + reference.description }
+        } else if source.identifier.hasPrefix("git://") {
+            guard let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs) else {
+                return [source]
+            }
+            let names = [request.writtenIdentifier, request.identifier]
+            return (names[0] == names[1] ? [names[1]] : names).map { name in
+                var result = source
+                result.identifier = name
+                let renamed = try? GitRequest(identifier: name, attributes: source.attrs)
+                // A transport or login in the name itself.
+                if renamed?.remote != request.remote { result.attrs["git.fullurl"] = request.remote.url }
+                return result
+            }
+        }
+        return [result]
+    }
+}

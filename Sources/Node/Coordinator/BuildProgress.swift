@@ -1,0 +1,223 @@
+internal import ClusterModel
+internal import Foundation
+internal import LLB
+internal import DashboardModel
+internal import OCI
+internal import Interfaces
+internal import Solver
+internal import CacheMiss
+internal import Synchronization
+internal import Telemetry
+
+/// The state of a build's vertices as clients and reports see it.
+final class BuildProgress: Sendable {
+    private struct State {
+        var vertices: [Digest: VertexProgress] = [:]
+        var order: [Digest] = []
+        var reports: [Digest: BuildReport.Vertex] = [:]
+        var exportMoved = MovedBytes()
+        var notes = StoryNotes()
+        /// Until it is shown.
+        var link: String?
+    }
+
+    private static let linkPrefix = "[live] "
+
+    let log = EventLog()
+    let started: Int64
+    private let state = Mutex(State())
+
+    init() { started = UnixTime.now() }
+
+    /// Shows the vertices of a graph, once each.
+    func announce(_ graph: DefinitionGraph) {
+        for vertex in graph.vertices {
+            var progress = VertexProgress(
+                digest: vertex.digest, inputs: vertex.inputs.map(\.vertex), name: vertex.name)
+            if vertex.metadata.hasProgressGroup { progress.progressGroup = vertex.metadata.progressGroup }
+            let isNew = state.withLock { state in
+                guard state.vertices[vertex.digest] == nil else { return false }
+                state.vertices[vertex.digest] = progress
+                state.order.append(vertex.digest)
+                state.notes.note(vertex)
+                return true
+            }
+            if isNew { log.append(.vertex(progress)) }
+        }
+    }
+
+    /// Shows a vertex that is no LLB op, such as an export, and runs it.
+    func around<T: Sendable>(_ name: String, _ body: (Digest) async throws -> T) async throws -> T {
+        let digest = Digest.of(Array("\(name)\(started)\(UUID().uuidString)".utf8))
+        let progress = VertexProgress(digest: digest, inputs: [], name: name)
+        state.withLock { state in
+            state.vertices[digest] = progress
+            state.order.append(digest)
+        }
+        begin(digest)
+        do {
+            let value = try await Span.around(name, ["vertex": "\(digest)"]) { try await body(digest) }
+            complete(digest, isCached: false)
+            return value
+        } catch {
+            complete(digest, isCached: false, error: "\(error)")
+            throw error
+        }
+    }
+
+    /// Shows something that the client should know, where the build goes on as it is.
+    func warn(_ name: String, _ text: String) {
+        let digest = Digest.of(Array("\(name)\(started)".utf8))
+        state.withLock { state in
+            state.vertices[digest] = VertexProgress(digest: digest, inputs: [], name: name)
+            state.order.append(digest)
+        }
+        begin(digest)
+        log.append(.warning(BuildWarning(vertex: digest, short: text)))
+        complete(digest, isCached: false)
+    }
+
+    /// Takes the address of the build's page for `showLink`.
+    func keep(link: String) { state.withLock { $0.link = link } }
+
+    /// Shows that address once, as a vertex: the only kind of line that all clients show in its place.
+    ///
+    /// Only frontends ask for it. A client that makes its graph itself knows each vertex, and expects no other.
+    func showLink() async {
+        guard let link = state.withLock({ $0.link.take() }) else { return }
+        try? await around(Self.linkPrefix + link) { _ in }
+    }
+
+    func begin(_ digest: Digest, at time: Int64 = UnixTime.now()) {
+        change(digest) {
+            guard $0.started == nil || $0.completed != nil else { return false }
+            $0.started = time
+            $0.completed = nil
+            $0.isCached = false
+            $0.error = ""
+            return true
+        }
+    }
+
+    func complete(_ digest: Digest, isCached: Bool, error: String = "") {
+        change(digest) {
+            guard $0.completed == nil || !error.isEmpty else { return false }
+            let now = UnixTime.now()
+            $0.started = $0.started ?? now
+            $0.completed = now
+            $0.isCached = isCached
+            $0.error = error
+            return true
+        }
+    }
+
+    /// Shows which node runs a vertex.
+    func place(_ digest: Digest, on node: String) {
+        change(digest) {
+            guard $0.node != node else { return false }
+            $0.node = node
+            return true
+        }
+    }
+
+    /// Ends what is still running, as after a cancellation.
+    func closeOpenVertices() {
+        let open = state.withLock { state in
+            state.order.filter { state.vertices[$0]?.started != nil && state.vertices[$0]?.completed == nil }
+        }
+        for digest in open { complete(digest, isCached: false, error: "context canceled") }
+    }
+
+    private func change(_ digest: Digest, _ body: (inout VertexProgress) -> Bool) {
+        let changed: VertexProgress? = state.withLock { state in
+            guard var progress = state.vertices[digest], body(&progress) else { return nil }
+            state.vertices[digest] = progress
+            return progress
+        }
+        if let changed { log.append(.vertex(changed)) }
+    }
+
+    func status(
+        of digest: Digest, id: String, name: String, current: Int64, total: Int64, done: Bool
+    ) {
+        let now = UnixTime.now()
+        var status = StatusProgress(
+            id: id, vertex: digest, name: name, current: current, total: total, timestamp: now)
+        status.started = now
+        if done { status.completed = now }
+        log.append(.status(status))
+    }
+
+    // MARK: Reports
+
+    func report(_ vertex: BuildReport.Vertex, for digest: Digest) {
+        state.withLock { $0.reports[digest] = vertex }
+    }
+
+    /// What became of a vertex, and at which node.
+    func outcome(of digest: Digest) -> (StepRecord.Outcome, String) {
+        let (vertex, report) = state.withLock { ($0.vertices[digest], $0.reports[digest]) }
+        let node = report?.node ?? ""
+        guard let vertex, vertex.completed != nil, !vertex.error.hasSuffix("context canceled") else {
+            return (.unfinished, node)
+        }
+        guard vertex.error.isEmpty else { return (.failed, node) }
+        guard !vertex.isCached else { return (.cached, node) }
+        return (report?.outcome == .loaded ? .read : report?.outcome == .merged ? .shared : .ran, node)
+    }
+
+    func addExport(_ moved: MovedBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
+
+    /// `name` is what a node is called.
+    func report(reference: String, home: String, name: (PeerID) -> String) -> BuildReport {
+        var report = state.withLock { state in
+            var report = BuildReport(
+                reference: reference, home: home, vertices: state.order.compactMap { state.reports[$0] })
+            report.exportMoved = state.exportMoved
+            return report
+        }
+        for peer in report.moved.served.keys { report.servers[peer] = name(peer) }
+        return report
+    }
+
+    @discardableResult
+    func changeStory<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
+        state.withLock { body(&$0.notes) }
+    }
+
+    /// The build for the live page; `summary` has what the request says.
+    func story(_ summary: BuildStory.Summary) -> BuildStory {
+        var story = BuildStory(summary, steps: [])
+        state.withLock { state in
+            (story.summary.ended, story.summary.error) = (state.notes.ended, state.notes.failure)
+            for digest in state.order {
+                guard let vertex = state.vertices[digest], !vertex.name.hasPrefix(Self.linkPrefix) else { continue }
+                story.summary.total += 1
+                if vertex.completed != nil { story.summary.completed += 1 }
+                if vertex.isCached { story.summary.cached += 1 }
+                guard story.steps.count < BuildStory.stepsMax else { continue }
+                story.steps.append(
+                    StepStory(
+                        vertex, kind: state.notes.kinds[digest] ?? .other, report: state.reports[digest],
+                        trail: state.notes.trails[digest] ?? StepTrail()))
+            }
+        }
+        return story
+    }
+
+    func view(reference: String, home: String) -> BuildView {
+        var view = BuildView(reference: reference, home: home, started: started)
+        state.withLock { state in
+            for vertex in state.vertices.values {
+                view.vertices += 1
+                if vertex.completed != nil {
+                    view.completed += 1
+                    if vertex.isCached { view.cached += 1 }
+                } else if vertex.started != nil {
+                    view.running += 1
+                }
+            }
+        }
+        return view
+    }
+}

@@ -1,0 +1,141 @@
+internal import RemoteCache
+internal import OCI
+
+/// Makes a `CacheConfig` record by record; equal records and layers become one.
+///
+/// Whatever the order in which they come, equal caches have equal configs: an image with an inline cache keeps its
+/// digest.
+struct CacheDraft: Sendable {
+    /// A tree as its blobs, the lowest first.
+    struct Result: Sendable, Hashable {
+        var blobs: [Digest]
+        /// Nanoseconds since 1970; nil if unknown.
+        var created: Int64?
+
+        init(blobs: [Digest], created: Int64?) {
+            self.blobs = blobs
+            self.created = created
+        }
+    }
+
+    private struct LayerName: Hashable {
+        var blob: Digest
+        var parent: Int?
+    }
+
+    private struct RecordName: Hashable {
+        var digest: Digest
+        var inputs: [[CacheConfig.Input]]
+    }
+
+    private var layers: [CacheConfig.Layer] = []
+    private var layerPlaces: [LayerName: Int] = [:]
+    private var records: [CacheConfig.Record] = []
+    private var recordPlaces: [RecordName: Int] = [:]
+
+    init() {}
+
+    /// Adds a record; `inputs` has the keys of each input, and none of them may be empty.
+    ///
+    /// - Returns: its index, for records that are made of it.
+    mutating func add(_ digest: Digest, inputs: [[CacheConfig.Input]] = [], result: Result? = nil) -> Int {
+        precondition(inputs.allSatisfy { !$0.isEmpty }, "an input of \(digest) has no key")
+        let sorted = inputs.map { keys in
+            Set(keys).sorted { ($0.link, $0.selector) < ($1.link, $1.selector) }
+        }
+        let name = RecordName(digest: digest, inputs: sorted)
+        let place = recordPlaces[name] ?? records.count
+        if place == records.count {
+            records.append(CacheConfig.Record(digest: digest, inputs: sorted))
+            recordPlaces[name] = place
+        }
+        if let result, let layer = layer(of: result.blobs), records[place].results.isEmpty {
+            records[place].results = [CacheConfig.Result(layer: layer, created: result.created)]
+        }
+        return place
+    }
+
+    /// The index of the highest layer; nil for an empty tree, which has none.
+    private mutating func layer(of blobs: [Digest]) -> Int? {
+        var parent: Int?
+        for blob in blobs {
+            let name = LayerName(blob: blob, parent: parent)
+            let place = layerPlaces[name] ?? layers.count
+            if place == layers.count {
+                layers.append(CacheConfig.Layer(blob: blob, parent: parent))
+                layerPlaces[name] = place
+            }
+            parent = place
+        }
+        return parent
+    }
+
+    /// The config in its one order.
+    var config: CacheConfig {
+        var config = CacheConfig()
+        let layerOrder = Self.order(layers.indices) { left, right in
+            let (one, other) = (layers[left], layers[right])
+            guard one.blob == other.blob else { return one.blob < other.blob }
+            return chain(to: one.parent).lexicographicallyPrecedes(chain(to: other.parent))
+        }
+        config.layers = layerOrder.sorted.map { index in
+            var layer = layers[index]
+            layer.parent = layer.parent.map { layerOrder.places[$0] }
+            return layer
+        }
+        let names = recordNames
+        let recordOrder = Self.order(records.indices) {
+            (records[$0].digest, names[$0]) < (records[$1].digest, names[$1])
+        }
+        config.records = recordOrder.sorted.map { index in
+            var record = records[index]
+            record.inputs = record.inputs.map { keys in
+                keys.map { CacheConfig.Input(selector: $0.selector, link: recordOrder.places[$0.link]) }
+                    .sorted { ($0.link, $0.selector) < ($1.link, $1.selector) }
+            }
+            record.results = record.results.map {
+                CacheConfig.Result(layer: layerOrder.places[$0.layer], created: $0.created)
+            }
+            return record
+        }
+        return config
+    }
+
+    private static func order(
+        _ indices: Range<Int>, _ precedes: (Int, Int) -> Bool
+    ) -> (sorted: [Int], places: [Int]) {
+        let sorted = indices.sorted(by: precedes)
+        var places = [Int](repeating: 0, count: sorted.count)
+        for (place, index) in sorted.enumerated() { places[index] = place }
+        return (sorted, places)
+    }
+
+    private func chain(to layer: Int?) -> [Digest] {
+        var chain: [Digest] = []
+        var next = layer
+        while let index = next {
+            chain.append(layers[index].blob)
+            next = layers[index].parent
+        }
+        return chain
+    }
+
+    /// A name for each record that does not depend on when it came: inputs are added before what is made of them.
+    private var recordNames: [Digest] {
+        var names: [Digest] = []
+        for record in records {
+            var hasher = DigestHasher()
+            hasher.update(record.digest.bytes)
+            for keys in record.inputs {
+                hasher.update([1])
+                for key in keys.map({ Array($0.selector.utf8) + names[$0.link].bytes }).sorted(by: {
+                    $0.lexicographicallyPrecedes($1)
+                }) {
+                    hasher.update(key)
+                }
+            }
+            names.append(hasher.finish())
+        }
+        return names
+    }
+}

@@ -1,0 +1,266 @@
+internal import RemoteCache
+internal import ClusterModel
+internal import Execution
+internal import Images
+internal import LLB
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Snapshots
+internal import Solver
+
+/// Gives a build's results to others: as a cache beside the image (`--cache-to`), or as records in it.
+struct CacheExport: Sendable {
+    let build: Build
+    let node: HomeParts
+    let keys: VertexKeys
+
+    /// A vertex with its keys and, if it is to be exported, its result.
+    private struct Entry {
+        var view: Solver.View
+        var keys: VertexKeys.Keys
+        var result: VertexResult?
+        /// Outputs that only a cache has which the build read.
+        var outside: [Int: CacheImports.Result] = [:]
+
+        /// Takes the vertex's own result, or else that of a cache: those layers are here if a tree begins with them.
+        mutating func take(_ results: [Int: CacheImports.Result], from trees: [Build.Tree]) {
+            result = view.result
+            for (output, found) in results.sorted(by: { $0.key < $1.key }) {
+                let parts = trees.lazy.compactMap { tree in
+                    tree.tree.chain.beginning(with: found.layers.map(\.diffID)).map { (tree.tree.holders, $0) }
+                }
+                guard let (holders, chain) = parts.first else {
+                    outside[output] = found
+                    continue
+                }
+                var part = result ?? VertexResult(outputs: [], holders: holders)
+                while part.outputs.count <= output { part.outputs.append(nil) }
+                part.outputs[output] = chain
+                result = part
+            }
+        }
+
+        /// Drops results that are no part of the trees.
+        mutating func keepLayers(of trees: [Build.Tree]) {
+            outside = [:]
+            let outputs = result?.outputs ?? []
+            result?.outputs = outputs.map { chain in
+                let layers = chain?.layers.map(\.id) ?? []
+                return trees.contains { $0.tree.chain.layers.map(\.id).starts(with: layers) } ? chain : nil
+            }
+        }
+    }
+
+    /// Writes the records and layers of a result to a place.
+    ///
+    /// With `mode=max` the results of all steps go there; else only those whose layers are in the result. Each layer goes
+    /// from a node that has it. What came from other caches goes on to this one by way of this node, and is read only when
+    /// the place lacks it.
+    ///
+    /// - Returns: what the place adds to the exporter response.
+    func write(
+        _ trees: [Build.Tree], to destination: CacheDestination, progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String] {
+        let writer = try destination.open()
+        let preparing = "preparing build cache for export"
+        progress(preparing, "", 0, 0, false)
+        let held = HeldLayers(node.snapshots)
+        defer { held.release() }
+        var entries = try await entries(of: trees, everything: destination.hasEverything, in: held)
+        if let compression = destination.forcedCompression {
+            await load(&entries, unless: compression, in: held, progress)
+        }
+        let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
+        progress(preparing, "", 0, 0, true)
+        let layers = CacheLayers(
+            build: build, node: node, cache: destination.option, stayHome: destination.staysHome)
+        let own = try await layers.write(
+            Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, progress: progress)
+        let outside = try await passOn(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
+        // A holder that found damage while it packed may have revoked some of these results.
+        try await build.checkCurrent(trees)
+        // A tree with a layer that nobody has any more is left out.
+        let config = draft(entries) { chain in
+            let digests = chain.layers.compactMap { own[$0.id]?.digest }
+            return digests.count == chain.layers.count ? digests : nil
+        }.config
+        return try await writer.finish(
+            config, blobs: Dictionary((own.values + outside).map { ($0.digest, $0) }) { first, _ in first })
+    }
+
+    /// All layers of results, each once, with the nodes that have it, by name.
+    private static func layers(of entries: [Entry]) -> [(layer: LayerDescriptor, holders: [PeerID])] {
+        var layers: [Digest: (layer: LayerDescriptor, holders: Set<PeerID>)] = [:]
+        for result in entries.compactMap(\.result) {
+            for layer in result.outputs.compactMap(\.self).flatMap(\.layers) {
+                layers[layer.id, default: (layer, [])].holders.formUnion(result.holders)
+            }
+        }
+        return layers.values.sorted { $0.layer.id < $1.layer.id }.map { ($0.layer, $0.holders.sorted()) }
+    }
+
+    // MARK: Results of other caches
+
+    /// Writes the blobs that only other caches have; a result that has lost one is left out.
+    ///
+    /// - Returns: the blobs that are there now.
+    private func passOn(
+        _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Descriptor] {
+        let exporter = node.pushes.push.exporter(for: build.request.session, progress: progress)
+        var seen = own
+        var pieces: [CachePiece] = []
+        for result in entries.flatMap(\.outside.values) {
+            for var layer in result.layers where seen.insert(layer.digest).inserted {
+                layer.annotations = (layer.annotations ?? [:]).merging(result.reader.layerAnnotations) { $1 }
+                pieces.append(
+                    CachePiece(descriptor: layer) { [layer] in
+                        try await exporter.source(of: layer, from: result.reader)
+                    })
+            }
+        }
+        let lost = try await CachePiece.write(pieces, to: writer, progress)
+        guard !lost.isEmpty else { return pieces.map(\.descriptor) }
+        build.progress.warn(
+            "passing on imported caches",
+            "\(lost.count) layers that an imported cache names are gone: their steps are exported without a result")
+        for index in entries.indices {
+            entries[index].outside = entries[index].outside.filter {
+                $0.value.layers.allSatisfy { !lost.contains($0.digest) }
+            }
+        }
+        return pieces.map(\.descriptor).filter { !lost.contains($0.digest) }
+    }
+
+    /// Brings results here whose layers have to be packed anew; one that does not come is left out.
+    private func load(
+        _ entries: inout [Entry], unless compression: LayerCompression, in held: HeldLayers,
+        _ progress: @escaping OperationContext.Progress
+    ) async {
+        for index in entries.indices {
+            let layers = entries[index].outside.values.flatMap(\.layers)
+            guard
+                layers.contains(where: { LayerCompression.algorithm(of: $0) != compression.algorithm })
+            else { continue }
+            let view = entries[index].view
+            entries[index].outside = [:]
+            for imports in build.imports {
+                let loaded = await imports.load(
+                    view.id, name: view.vertex.name, at: node.dialer.selfID, otherwise: "it is not exported again",
+                    progress: progress)
+                guard let result = loaded?.result,
+                    held.hold(result.outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
+                else { continue }
+                entries[index].result = result
+                break
+            }
+        }
+    }
+
+    // MARK: Inline
+
+    /// The records whose results are layers of the tree itself, as JSON for the image's config; nil when there are none.
+    func inlineRecords(of tree: Build.Tree) async throws -> [UInt8]? {
+        let image = tree.tree.chain.layers.map(\.id)
+        // The image may be made and pushed elsewhere: its layers stay where they are. What steps read of each other comes
+        // here, so that the records are the same at each node, and with them the image.
+        let held = HeldLayers(node.snapshots)
+        defer { held.release() }
+        let entries = try await entries(of: [tree], everything: false, in: held)
+        var config = draft(entries) { $0.layers.map(\.id) }.config
+        for index in config.records.indices {
+            config.records[index].results = config.records[index].results.compactMap { result in
+                let layers = config.chain(to: result.layer).map { config.layers[$0].blob }
+                guard image.starts(with: layers) else { return nil }
+                return CacheConfig.Result(layer: layers.count - 1, created: result.created)
+            }
+        }
+        return config.records.contains { !$0.results.isEmpty } ? try config.inlineRecords : nil
+    }
+
+    // MARK: The graph
+
+    /// The vertices that the trees come from, inputs first; what they read of each other is brought here.
+    private func entries(of trees: [Build.Tree], everything: Bool, in held: HeldLayers) async throws -> [Entry] {
+        var views: [VertexID: Solver.View] = [:]
+        var order: [VertexID] = []
+        for tree in trees {
+            guard let target = build.target(of: tree.reference) else { continue }
+            for view in await node.solver.lineage(of: target.vertex, for: build.request.reference)
+            where views[view.id] == nil {
+                views[view.id] = view
+                order.append(view.id)
+            }
+            // The build has its target by now, and no longer asks for it.
+            if let last = views.values.first(where: { $0.vertex.digest == target.vertex })?.id {
+                views[last]?.wantedOutputs.insert(target.output)
+            }
+        }
+        for id in order {
+            guard let view = views[id], view.result == nil, !view.inputs.isEmpty, let key = view.key else { continue }
+            let found = await node.solver.record(of: key)
+            views[id]?.result = found?.result
+        }
+        var outside: [VertexID: [Int: CacheImports.Result]] = [:]
+        for imports in build.imports {
+            let results = await imports.results(in: order.compactMap { views[$0] })
+            outside.merge(results) { first, _ in first }
+        }
+        var entries: [Entry] = []
+        for view in order.compactMap({ views[$0] }) {
+            var entry = Entry(view: view, keys: VertexKeys.Keys())
+            if view.isExported { entry.take(outside[view.id] ?? [:], from: trees) }
+            if !everything { entry.keepLayers(of: trees) }
+            let inputs = views.inputs(of: view)
+            entry.keys = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories) { reading in
+                try? await node.fetcher.hold(reading, in: held)
+            }
+            entries.append(entry)
+        }
+        return entries
+    }
+
+    /// The records of all vertices; `blobs` gives those of a tree.
+    private func draft(_ entries: [Entry], blobs: (LayerChain) -> [Digest]?) -> CacheDraft {
+        var draft = CacheDraft()
+        var records: [LiveEdge: [Int]] = [:]
+        for entry in entries {
+            for output in entry.view.wantedOutputs.sorted() {
+                var result: CacheDraft.Result?
+                if let outputs = entry.result?.outputs, outputs.indices.contains(output), let chain = outputs[output],
+                    let layers = blobs(chain)
+                {
+                    result = CacheDraft.Result(blobs: layers, created: chain.layers.last?.created)
+                } else if let outside = entry.outside[output] {
+                    result = CacheDraft.Result(blobs: outside.layers.map(\.digest), created: outside.created)
+                }
+                records[LiveEdge(vertex: entry.view.id, output: output)] = entry.keys.operations.compactMap {
+                    key -> Int? in
+                    let inputs = zip(entry.view.inputs, key.inputs).enumerated().map {
+                        index, input -> [CacheConfig.Input] in
+                        var links = (records[input.0] ?? []).map {
+                            CacheConfig.Input(selector: input.1.selector?.description ?? "", link: $0)
+                        }
+                        for content in entry.keys.contents[index] ?? [] {
+                            links.append(.init(link: draft.add(content)))
+                        }
+                        return links
+                    }
+                    // What depends on a key that nobody else can have is of no use to them.
+                    guard inputs.allSatisfy({ !$0.isEmpty }) else { return nil }
+                    return draft.add(key.record(output: output), inputs: inputs, result: result)
+                }
+            }
+        }
+        return draft
+    }
+}
+
+extension Solver.View {
+    /// Whether its result may go to caches; sources are read again where they are.
+    fileprivate var isExported: Bool {
+        !inputs.isEmpty && (!vertex.metadata.hasExportCache || vertex.metadata.exportCache.value)
+    }
+}

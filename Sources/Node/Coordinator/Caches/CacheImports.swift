@@ -1,0 +1,355 @@
+internal import RemoteCache
+internal import CacheMap
+internal import ClusterModel
+internal import Execution
+internal import Images
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import Synchronization
+
+/// The caches outside the cluster that a build reads (`--cache-from`): finds results there, and loads those that are
+/// wanted.
+actor CacheImports {
+    /// One `--cache-from`.
+    struct Place: Sendable {
+        /// What progress and reports call it.
+        let name: String
+        let open: @Sendable () throws -> any CacheReader
+    }
+
+    private struct Cache {
+        /// What the place is called.
+        let place: String
+        let reader: any CacheReader
+        let found: FoundCache
+        /// When the highest layer of each tree was made, by the tree's name.
+        let times: [Digest: Int64]
+
+        init(place: String, reader: any CacheReader, found: FoundCache) {
+            self.place = place
+            self.reader = reader
+            self.found = found
+            var times: [Digest: Int64] = [:]
+            for record in found.config.records.indices {
+                for result in found.results(ofRecord: record) {
+                    guard let created = result.created, let name = Self.names(of: result.layers).last else { continue }
+                    times[name] = min(created, times[name] ?? .max)
+                }
+            }
+            self.times = times
+        }
+
+        /// Names of the trees up to each layer.
+        static func names(of layers: [Descriptor]) -> [Digest] {
+            layers.reduce(into: []) { names, layer in
+                names.append(Digest.of((names.last?.bytes ?? []) + layer.digest.bytes))
+            }
+        }
+    }
+
+    /// A tree that a cache has.
+    private struct Offer {
+        let cache: Int
+        /// Blobs with the digests of their uncompressed bytes, the lowest first.
+        let layers: [(Descriptor, Digest)]
+        /// When each layer was made.
+        let times: [Int64?]
+        /// When the step ended; a step with an empty layer has a later time than the highest layer.
+        let created: Int64?
+
+        var diffIDs: [Digest] { layers.map(\.1) }
+    }
+
+    /// Longest wait of a whole build for sources, and how often they are looked at.
+    private static let sourcesPatience = Duration.seconds(60)
+    private static let sourcesPeriod = Duration.milliseconds(250)
+
+    private let places: [Place]
+    private let keys: VertexKeys
+    private let loader: ImageLoader
+    private let fetcher: LayerFetcher
+    private let invalidations: Invalidations
+    private let progress: BuildProgress
+    /// What the places have, once they were read.
+    private let caches = Promise<[Cache]>()
+    private var offers: [VertexID: [Int: Offer]] = [:]
+    /// The runs that the offered results derive from.
+    private var lineages: [VertexID: Lineage] = [:]
+    /// When the wait for sources ends, once a step has waited.
+    private var sourcesDeadline: ContinuousClock.Instant?
+    /// Vertices whose offered result could not be loaded: they run.
+    private var failed: Set<VertexID> = []
+    /// For each cache, the vertices that were matched so far: a look-up needs only the matches of its inputs.
+    private var lookups: [CacheLookup] = []
+    private let matched = Mutex<[VertexID: CacheKey]>([:])
+    /// Vertices that a cache knows and has no result of, with the runs whose files they read there.
+    private var knownOnly: [VertexID: Lineage] = [:]
+    /// What builds want, as it was found last, and after which requests and failures that was.
+    private var wanted: (requests: Int, failures: Int, vertices: Set<VertexID>)?
+
+    init(_ places: [Place], keys: VertexKeys, node: HomeParts, progress: BuildProgress) {
+        self.places = places
+        self.keys = keys
+        (loader, fetcher, invalidations) = (node.pushes.push.loader, node.fetcher, node.solver.records.invalidations)
+        self.progress = progress
+    }
+
+    /// Vertices whose inputs need not be shown again, as long as they have these keys.
+    nonisolated var matchedVertices: [VertexID: CacheKey] { matched.withLock(\.self) }
+
+    /// Whether it is known what the places have.
+    nonisolated var isRead: Bool { caches.outcome != nil }
+
+    /// Ends the wait for places that are not read yet: they have nothing.
+    nonisolated func close() { caches.fulfil([]) }
+
+    /// Reads what the places have; one that cannot be read is shown as an error, and the build goes on without it.
+    func read() async {
+        let found = await withTaskGroup(of: (Int, [Cache]).self) { group in
+            for (index, place) in places.enumerated() {
+                group.addTask { [progress] in
+                    let found = try? await progress.around("importing cache manifest from \(place.name)") { _ in
+                        let reader = try place.open()
+                        return try await reader.caches().map { Cache(place: place.name, reader: reader, found: $0) }
+                    }
+                    return (index, found ?? [])
+                }
+            }
+            var all: [(Int, [Cache])] = []
+            for await found in group { all.append(found) }
+            return all
+        }
+        caches.fulfil(found.sorted { $0.0 < $1.0 }.flatMap(\.1))
+    }
+
+    /// The result that a cache has for the last vertex of `lineage`, whose key is `key`.
+    ///
+    /// `lineage` has all that the vertex is made of, as far as that is not matched yet. Results are passed over if they
+    /// derive from a step that was refreshed since, or if `admits` refuses their runs.
+    func offer(
+        _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool
+    ) async -> OutsideOffer? {
+        guard let wanted = lineage.last, !wanted.inputs.isEmpty, !failed.contains(wanted.id),
+            let caches = try? await caches.value, !caches.isEmpty
+        else { return nil }
+        await match(lineage, key: key, in: caches)
+        knownOnly[wanted.id] = nil
+        for (index, (cache, lookup)) in zip(caches, lookups).enumerated() {
+            guard let match = lookup.vertices[wanted.id], !wanted.wantedOutputs.isEmpty,
+                wanted.wantedOutputs.allSatisfy({ match.records[$0]?.isEmpty == false }), await admits(match.lineage)
+            else { continue }
+            let found = Self.offers(of: wanted, in: cache, index, lookup)
+            guard found.count == wanted.wantedOutputs.count else {
+                knownOnly[wanted.id] = knownOnly[wanted.id] ?? match.reads
+                continue
+            }
+            let created = found.values.compactMap(\.created).max()
+            guard let current = match.lineage.current(in: invalidations.table, created: created) else { continue }
+            (offers[wanted.id], lineages[wanted.id]) = (found, current)
+            let hasInput = { (edge: LiveEdge) in
+                lookup.records(of: edge).contains { Self.offer($0, in: cache, index) != nil }
+            }
+            var offer = OutsideOffer(
+                place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
+                offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
+            offer.reads = match.reads
+            return offer
+        }
+        return nil
+    }
+
+    /// Matches the last vertex of `lineage`, and those above it that are new or have another key by now.
+    private func match(_ lineage: [Solver.View], key: CacheKey, in caches: [Cache]) async {
+        if lookups.isEmpty { lookups = caches.map { CacheLookup($0.found) } }
+        let views = Dictionary(lineage.map { ($0.id, $0) }) { first, _ in first }
+        let held = HeldLayers(loader.snapshots)
+        defer { held.release() }
+        for view in lineage {
+            let isLast = view.id == lineage.last?.id
+            guard isLast || view.key == nil || matched.withLock({ $0[view.id] }) != view.key else { continue }
+            let inputs = views.inputs(of: view)
+            var known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)
+            // Files that a step reads come from other nodes only if a cache has that operation at all.
+            if lookups.contains(where: { lookup in
+                known.operations.contains { lookup.matches.has($0.record(output: 0)) }
+            }) {
+                known = await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories) { [fetcher] in
+                    try? await fetcher.hold($0, in: held)
+                }
+            }
+            for index in lookups.indices { lookups[index].add(view, key: isLast ? key : view.key, known) }
+            matched.withLock { $0[view.id] = view.key }
+        }
+    }
+
+    /// Bytes that have to come of the highest layers of trees: a step makes one on top of each.
+    private func ownBytes(of trees: [[(Descriptor, Digest)]]) -> Int64 {
+        var own: [Digest: Int64] = [:]
+        for layers in trees {
+            guard let top = layers.last?.0, loader.missing(layers).contains(top) else { continue }
+            own[top.digest] = top.size
+        }
+        return own.values.reduce(0, &+)
+    }
+
+    /// The keys of the vertices of a whole graph.
+    private func known(_ graph: [Solver.View]) async -> [(view: Solver.View, keys: VertexKeys.Keys)] {
+        let views = Dictionary(graph.map { ($0.id, $0) }) { first, _ in first }
+        var known: [(view: Solver.View, keys: VertexKeys.Keys)] = []
+        for view in graph {
+            let inputs = views.inputs(of: view)
+            known.append((view, await keys.keys(of: view, trees: inputs.trees, directories: inputs.directories)))
+        }
+        return known
+    }
+
+    /// For a vertex that a cache knows without its result, the runs whose files it read there; nil for other vertices.
+    func reads(ofKnown id: VertexID) -> Lineage? { knownOnly[id] }
+
+    /// Whether a cache has the results of all that is made of a vertex, so that nobody will want its own.
+    ///
+    /// Caches of `mode=min` and those in images know the steps of other stages, and have no results of them. `graph` has
+    /// all vertices of the builds as they stand; it is asked until the sources of `build` are read, and again after further
+    /// requests.
+    ///
+    /// - Returns: the runs whose files the vertex read in that cache; nil if its result is needed.
+    func spares(
+        _ id: VertexID, for build: BuildID, after requests: Int, in graph: @Sendable () async -> [Solver.View]
+    ) async -> Lineage? {
+        guard let reads = knownOnly[id], let caches = try? await caches.value else { return nil }
+        if let wanted, wanted.requests == requests, wanted.failures == failed.count {
+            return wanted.vertices.contains(id) ? nil : reads
+        }
+        var views = await graph()
+        // What another build's client still sends is no reason to wait.
+        while views.contains(where: { $0.isUnreadSource && $0.builds.contains(build) }) {
+            let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesPatience
+            sourcesDeadline = deadline
+            guard ContinuousClock.now < deadline, (try? await Task.sleep(for: Self.sourcesPeriod)) != nil else {
+                return nil
+            }
+            views = await graph()
+        }
+        guard !views.contains(where: \.isUnreadSource) else { return nil }
+        let failures = failed.count
+        let found = wanted(of: await known(views), from: caches)
+        wanted = (requests, failures, found)
+        return found.contains(id) ? nil : reads
+    }
+
+    /// The vertices whose results it takes to give the builds theirs, with those that the caches have.
+    private func wanted(
+        of known: [(view: Solver.View, keys: VertexKeys.Keys)], from caches: [Cache]
+    ) -> Set<VertexID> {
+        let lookups = caches.map { Self.lookup(known, in: $0) }
+        var wanted = Set(known.filter(\.view.isTarget).map(\.view.id))
+        for (view, _) in known.reversed() where view.result == nil && wanted.contains(view.id) {
+            let isThere = caches.indices.contains {
+                Self.offers(of: view, in: caches[$0], $0, lookups[$0]).count == view.wantedOutputs.count
+            }
+            if !isThere || failed.contains(view.id) { wanted.formUnion(view.inputs.map(\.vertex)) }
+        }
+        return wanted
+    }
+
+    /// Matches a whole graph with a cache.
+    private static func lookup(_ known: [(view: Solver.View, keys: VertexKeys.Keys)], in cache: Cache) -> CacheLookup {
+        known.reduce(into: CacheLookup(cache.found)) { $0.add($1.view, key: nil, $1.keys) }
+    }
+
+    /// The wanted outputs of a vertex that a cache has.
+    private static func offers(
+        of view: Solver.View, in cache: Cache, _ index: Int, _ lookup: CacheLookup
+    ) -> [Int: Offer] {
+        var found: [Int: Offer] = [:]
+        for output in view.wantedOutputs {
+            let places = lookup.records(of: LiveEdge(vertex: view.id, output: output))
+            found[output] = places.sorted().lazy.compactMap { offer($0, in: cache, index) }.first
+        }
+        return found
+    }
+
+    /// The newest result of a record whose layers say what they are uncompressed.
+    private static func offer(_ record: Int, in cache: Cache, _ index: Int) -> Offer? {
+        for result in cache.found.results(ofRecord: record) {
+            let layers = result.layers.compactMap { blob in blob.diffID.map { (blob, $0) } }
+            guard layers.count == result.layers.count else { continue }
+            let times = zip(result.layers, Cache.names(of: result.layers)).map { cache.times[$1] ?? $0.created }
+            return Offer(cache: index, layers: layers, times: times, created: result.created)
+        }
+        return nil
+    }
+
+    /// A result of a cache as its blobs, which are where they were.
+    struct Result: Sendable {
+        /// With diff ids and times, the lowest first.
+        let layers: [Descriptor]
+        /// Nanoseconds since 1970; nil if unknown.
+        let created: Int64?
+        let reader: any CacheReader
+    }
+
+    /// What the caches have of a build whose vertices came to no result: it can be given away without being loaded.
+    ///
+    /// `VertexKeys` learns on the way what content the results of the caches grew from, as nobody has it here.
+    func results(in graph: [Solver.View]) async -> [VertexID: [Int: Result]] {
+        guard let caches = try? await caches.value, !caches.isEmpty else { return [:] }
+        let known = await self.known(graph)
+        var results: [VertexID: [Int: Result]] = [:]
+        var seen: Set<VertexID> = []
+        for (index, cache) in caches.enumerated() {
+            let lookup = Self.lookup(known, in: cache)
+            for (view, keys) in known where !view.inputs.isEmpty && !seen.contains(view.id) {
+                let places = view.wantedOutputs.flatMap { lookup.records(of: LiveEdge(vertex: view.id, output: $0)) }
+                let found = Self.offers(of: view, in: cache, index, lookup)
+                // A step that ran may have made something else.
+                guard !places.isEmpty, view.result == nil || view.isMade(of: found.mapValues(\.diffIDs)) else {
+                    continue
+                }
+                seen.insert(view.id)
+                await self.keys.learn(
+                    lookup.matches.contents(of: places, inputs: keys.operations.first?.inputs ?? []), of: view.id)
+                guard view.result == nil, !found.isEmpty, !failed.contains(view.id) else { continue }
+                offers[view.id] = found
+                results[view.id] = found.mapValues {
+                    Result(layers: $0.layers.map(\.0), created: $0.times.last ?? nil, reader: cache.reader)
+                }
+            }
+        }
+        return results
+    }
+
+    /// Brings an offered result here.
+    ///
+    /// - Returns: the result, the place that it is from, and the bytes that came; nil when that does not give it, which the
+    ///   client is told.
+    func load(
+        _ id: VertexID, name: String, at node: PeerID, otherwise: String = "the step runs instead",
+        progress show: @escaping OperationContext.Progress
+    ) async -> (result: VertexResult, place: String, bytes: Int64)? {
+        guard let outputs = offers[id], let caches = try? await caches.value else { return nil }
+        var place = ""
+        var bytes: Int64 = 0
+        do {
+            var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
+            for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
+                let cache = caches[offer.cache]
+                place = cache.place
+                for blob in loader.missing(offer.layers) { bytes &+= blob.size }
+                var chain = try await loader.layers(offer.layers, from: cache.reader, progress: show)
+                for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
+                chains[output] = chain
+            }
+            return (VertexResult(outputs: chains, holders: [node], lineage: lineages[id] ?? Lineage()), place, bytes)
+        } catch {
+            failed.insert(id)
+            guard !Task.isCancelled else { return nil }
+            progress.warn(
+                "loading the cached result of \(name)",
+                "the cache \(place) does not give the result of \(name): \(error); \(otherwise)")
+            return nil
+        }
+    }
+}

@@ -1,0 +1,96 @@
+internal import ClusterModel
+internal import Execution
+internal import Logging
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Snapshots
+internal import Solver
+
+/// The layers of a cache on their way out: each goes from a node that has it.
+struct CacheLayers: Sendable {
+    let build: Build
+    let node: HomeParts
+    let cache: CacheOption
+    /// Whether the place is open to this node alone: a directory of the client's, or a server on loopback.
+    let stayHome: Bool
+
+    private var pushes: CachePushService { CachePushService(node.pushes) }
+
+    /// Writes them; returns the blob of each layer, without those that no node gives, which the client is told.
+    ///
+    /// Without a cluster key all go through this node: others do not hear the client's logins.
+    func write(
+        _ layers: [(layer: LayerDescriptor, holders: [PeerID])], progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        let home = node.dialer.selfID
+        let isShared = node.givesSecrets && !stayHome
+        let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
+        let shares = HolderShares.shares(
+            of: layers.map { layer, holders in
+                let isHere = node.snapshots.contains(layer.id)
+                return .init(
+                    id: layer.id, bytes: layer.bytes,
+                    holders: isHere || !isShared ? [home] : holders.filter { $0 != home && node.dialer.isLive($0) })
+            }, home: home)
+        let blobs = try await withThrowingTaskGroup(of: [Digest: Descriptor].self) { group in
+            for (holder, share) in shares.sorted(by: { $0.key < $1.key }) {
+                let share = share.compactMap { known[$0] }
+                group.addTask { try await write(share, from: holder, progress) }
+            }
+            return try await group.reduce(into: [Digest: Descriptor]()) { all, blobs in
+                all.merge(blobs) { first, _ in first }
+            }
+        }
+        let lost = known.keys.count { blobs[$0] == nil }
+        if lost > 0 {
+            build.progress.warn(
+                "exporting layers to a cache",
+                "\(lost) layers are at no node any more: their steps are exported without a result")
+        }
+        return blobs
+    }
+
+    private func write(
+        _ share: [(layer: LayerDescriptor, holders: [PeerID])], from holder: PeerID,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        var blobs: [Digest: Descriptor] = [:]
+        var rest = share[...]
+        while !rest.isEmpty {
+            let part = rest.prefix(CachePushService.layersMax)
+            rest = rest.dropFirst(part.count)
+            var holders: [PeerID] = []
+            for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
+            let request = CachePush.Request(
+                build: build.request.reference, cache: cache, layers: part.map(\.layer), holders: holders,
+                session: build.request.session)
+            blobs.merge(try await write(request, from: holder, progress)) { first, _ in first }
+        }
+        return blobs
+    }
+
+    /// What a holder does not do, as it is lost, of an earlier version, without the layer or unable to reach the place,
+    /// this node does; so it does with blobs that it does not find: `localhost` is another machine there.
+    private func write(
+        _ request: CachePush.Request, from holder: PeerID, _ progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
+        var blobs: [Digest: Descriptor] = [:]
+        if holder != node.dialer.selfID {
+            do {
+                let written = try await pushes.push(request, at: holder, progress: progress)
+                let there = try await pushes.push.present(Array(written.values), in: request)
+                blobs = written.filter { there.contains($0.value.digest) }
+            } catch {
+                try Task.checkCancellation()
+                node.logger.info(
+                    "a holder did not write its layers to a cache; this node does",
+                    metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
+            }
+        }
+        var rest = request
+        rest.layers.removeAll { blobs[$0.id] != nil }
+        guard !rest.layers.isEmpty else { return blobs }
+        return blobs.merging(try await pushes.push.run(rest, progress: progress)) { first, _ in first }
+    }
+}

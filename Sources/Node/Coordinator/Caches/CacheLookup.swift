@@ -1,0 +1,82 @@
+internal import RemoteCache
+internal import CacheMap
+internal import OCI
+internal import Solver
+
+/// Matches the vertices of a build with the records of one remote cache, inputs first.
+struct CacheLookup: Sendable {
+    /// What the cache knows of one vertex.
+    struct Match: Sendable {
+        /// The records that stand for each output.
+        var records: [Int: Set<Int>] = [:]
+        /// The runs that the cache's result derives from.
+        var lineage = Lineage()
+        /// The part of them that made files which the step read, and which were not compared by content.
+        var reads = Lineage()
+    }
+
+    let cache: FoundCache
+    let matches: CacheMatches
+    private(set) var vertices: [VertexID: Match] = [:]
+
+    init(_ cache: FoundCache) {
+        self.cache = cache
+        matches = CacheMatches(cache.config)
+    }
+
+    /// The records that stand for one output of a vertex that was added.
+    func records(of edge: LiveEdge) -> Set<Int> { vertices[edge.vertex]?.records[edge.output] ?? [] }
+
+    /// Matches a vertex whose inputs were added; `key` is its cache key in the cluster.
+    ///
+    /// A match by the content of what the step reads is preferred: it holds for any run of the steps that made the files.
+    mutating func add(_ view: Solver.View, key: CacheKey?, _ keys: VertexKeys.Keys) {
+        var byContent = Set(keys.contents.keys)
+        var match = Match(records: records(of: view, keys, onlyByContent: byContent))
+        if !byContent.isEmpty, match.records.values.allSatisfy(\.isEmpty) {
+            byContent = []
+            match.records = records(of: view, keys, onlyByContent: [])
+        }
+        let dependencies = InputDependency.all(of: view.vertex)
+        let inputs = view.inputs.indices.filter { !byContent.contains($0) }
+        let lineages = view.inputs.map { vertices[$0.vertex]?.lineage ?? Lineage() }
+        match.lineage = Lineage(merging: inputs.map { lineages[$0] })
+        match.reads = Lineage(merging: inputs.filter { dependencies[$0] != .definition }.map { lineages[$0] })
+        if let key {
+            let results = (match.records[0] ?? []).sorted().lazy.flatMap { [cache] in cache.results(ofRecord: $0) }
+            match.lineage[key] = view.vertex.run(of: key, endedAt: results.first?.created ?? Lineage.Run.remote)
+        }
+        vertices[view.id] = match
+    }
+
+    private func records(of view: Solver.View, _ keys: VertexKeys.Keys, onlyByContent: Set<Int>) -> [Int: Set<Int>] {
+        var found: [Int: Set<Int>] = [:]
+        for key in keys.operations {
+            let inputs = zip(view.inputs, key.inputs).enumerated().map { index, input -> [CacheMatches.Term] in
+                let contents = (keys.contents[index] ?? []).map { CacheMatches.Term(records: matches.roots($0)) }
+                guard !onlyByContent.contains(index) else { return contents }
+                return contents + [.init(selector: input.1.selector?.description ?? "", records: records(of: input.0))]
+            }
+            for output in view.wantedOutputs.union(view.vertex.madeOutputs) {
+                found[output, default: []].formUnion(matches.records(key.record(output: output), inputs: inputs))
+            }
+        }
+        return found
+    }
+}
+
+extension Lineage {
+    /// The lineage of a remote cache's result with the current generations; nil if a step was refreshed after its run.
+    ///
+    /// Remote caches have times, not generations. `created` is the time of the result in Unix nanoseconds; it stands in
+    /// for runs of which the cache has no time.
+    func current(in table: InvalidationTable, created: Int64?) -> Lineage? {
+        var runs = runs
+        for index in runs.indices {
+            guard let generation = table[runs[index].key]?.generation else { continue }
+            guard (runs[index].id > Run.remote ? runs[index].id : created ?? 0) >= generation else { return nil }
+            runs[index].generation = generation
+        }
+        return Lineage(runs)
+    }
+}

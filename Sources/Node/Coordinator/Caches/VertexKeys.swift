@@ -1,0 +1,198 @@
+internal import ClusterModel
+internal import Execution
+internal import Foundation
+internal import GitSource
+internal import LLB
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Snapshots
+internal import Solver
+internal import Tasks
+internal import Transfer
+
+/// The keys by which BuildKit knows the vertices of one build; each is found out once.
+///
+/// Only caches that are exchanged with a buildkitd need them: they cost a second reading of what steps copy.
+actor VertexKeys {
+    struct Keys: Sendable {
+        /// An image has one by its manifest and one by its layers; what is known by its content alone has none.
+        var operations: [BuildKitKey] = []
+        /// Records of what is read of the inputs, by input, as far as that is known.
+        var contents: [Int: [Digest]] = [:]
+    }
+
+    private let metadata: SourceMetadata
+    private let snapshots: SnapshotStore
+    private let session: (any ClientSession)?
+    private var operations: [VertexID: [BuildKitKey]] = [:]
+    /// By input, each with the id of the tree that was read: an input may get another result.
+    private var contents: [VertexID: [Int: (tree: Digest, digest: Digest)]] = [:]
+    /// What caches say of inputs whose trees are not here.
+    private var learned: [VertexID: [Int: Set<Digest>]] = [:]
+
+    init(metadata: SourceMetadata, snapshots: SnapshotStore, session: (any ClientSession)?) {
+        self.metadata = metadata
+        self.snapshots = snapshots
+        self.session = session
+    }
+
+    /// The keys of a vertex; `trees` has those of its inputs that exist, by input.
+    ///
+    /// `bring` gets what is read of a tree that is elsewhere; nil when it does not come.
+    func keys(
+        of view: Solver.View, trees: [Int: Assignment.Input], directories: Set<Int>,
+        bring: @Sendable (TreeReading) async -> LayerChain? = { _ in nil }
+    ) async -> Keys {
+        var keys = Keys()
+        if let known = operations[view.id] {
+            keys.operations = known
+        } else {
+            keys.operations = await findOperations(of: view.vertex)
+            operations[view.id] = keys.operations
+        }
+        var digests = (contents[view.id] ?? [:]).filter { [nil, $0.value.tree].contains(trees[$0.key]?.chain.id) }
+        for (index, input) in (keys.operations.first?.inputs ?? []).enumerated() where digests[index] == nil {
+            guard let read = input.content, let tree = trees[index] else { continue }
+            var part: LayerChain? = tree.chain
+            if !tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
+                // Nothing has to come for what a cache has said.
+                part = learned[view.id]?[index] == nil ? await bring(TreeReading(tree: tree, selections: read)) : nil
+            }
+            guard let part else { continue }
+            digests[index] = await digest(read, of: part, isDirectoryOfClient: directories.contains(index))
+                .map { (tree.chain.id, $0) }
+        }
+        contents[view.id] = digests
+        keys.contents = (learned[view.id] ?? [:]).mapValues { $0.sorted() }
+            .merging(digests.mapValues { [BuildKitKey.record(ofContent: $0.digest)] }) { $1 }
+        return keys
+    }
+
+    /// Notes the records of content that a cache has for a vertex, by input: a result that came from there grew from it.
+    func learn(_ records: [Int: Set<Digest>], of id: VertexID) {
+        learned[id, default: [:]].merge(records) { $0.union($1) }
+    }
+
+    private func findOperations(of vertex: Vertex) async -> [BuildKitKey] {
+        guard case .source(let source) = vertex.operation.op else { return BuildKitKey(of: vertex).map { [$0] } ?? [] }
+        if source.identifier.hasPrefix("git://") { return await findRepository(source) }
+        guard source.identifier.hasPrefix("docker-image://") || source.identifier.hasPrefix("oci-layout://") else {
+            return []
+        }
+        let platform = vertex.platform ?? .host
+        // The build has resolved it before: the answer is known, and a failure is not this one's to tell.
+        guard
+            let image = try? await metadata.resolve(
+                source, platform: platform, resolveMode: "", needsConfig: true, session: session),
+            let digest = image.digest,
+            let config = try? JSONDecoder().decode(ImageConfig.self, from: Data(image.config))
+        else { return [] }
+        let limit = source.attrs["image.layerlimit"] ?? source.attrs["oci.layerlimit"]
+        return BuildKitKey.image(
+            digest, platform: platform, diffIDs: config.rootfs.diffIDs, limit: limit.flatMap { Int($0) })
+    }
+
+    private func findRepository(_ source: Pb_SourceOp) async -> [BuildKitKey] {
+        guard let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
+            let commit = try? await metadata.resolve(
+                source, platform: .host, resolveMode: "", needsConfig: false, session: session
+            ).commit
+        else { return [] }
+        let object = request.keepsGitDirectory ? commit.object : commit.commit ?? commit.object
+        var checkout = BuildKitKey.Checkout(ref: commit.ref, object: object)
+        checkout.directory = request.directory
+        checkout.keepsGitDirectory = request.keepsGitDirectory
+        checkout.skipsSubmodules = request.skipsSubmodules
+        checkout.hasCommitTimes = request.fileTimes == .commit
+        checkout.isBundle = request.makesBundle
+        return [BuildKitKey.git(checkout)]
+    }
+
+    /// Nil when what is read is not there: the vertex is known by its other keys then.
+    private func digest(
+        _ read: [ContentSelection], of chain: LayerChain, isDirectoryOfClient: Bool
+    ) async -> Digest? {
+        try? await BlockingThread.run { [snapshots] in
+            // Images have programs with hundreds of names: each is read once.
+            var known: [FileContent: Digest] = [:]
+            let digests = BuildKitDigest(try snapshots.tree(of: chain), isDirectoryOfClient: isDirectoryOfClient) {
+                guard case .file(_, let content) = $0.kind else {
+                    return try Self.digest(of: $0, header: $1, in: snapshots)
+                }
+                let file = FileContent(header: $1, content: content)
+                if let digest = known[file] { return digest }
+                let digest = try Self.digest(of: $0, header: $1, in: snapshots)
+                known[file] = digest
+                return digest
+            }
+            return try digests.digest(of: read.map(ContentSelector.init))
+        }
+    }
+
+    /// What the digest of a file depends on.
+    private struct FileContent: Hashable {
+        var header: [UInt8]
+        var content: ChunkedContent
+    }
+
+    /// Bytes of a file that are in memory at once.
+    private static let pieceBytes = 1 << 20
+
+    private static func digest(
+        of node: MergedTree.Node, header: [UInt8], in snapshots: SnapshotStore
+    ) throws -> Digest {
+        var hasher = DigestHasher()
+        hasher.update(header)
+        guard case .file(let size, _) = node.kind, size > 0, let layer = node.layer else { return hasher.finish() }
+        let path = snapshots.contentPath(of: layer) + "/" + String(decoding: node.entry.path, as: UTF8.self)
+        let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
+        defer { try? file.close() }
+        var left = size
+        while left > 0 {
+            guard let piece = try file.read(upToCount: Int(min(left, Int64(pieceBytes)))), !piece.isEmpty else {
+                throw SnapshotError.corruptLayer(layer, "\(node.entry.displayPath) is shorter than \(size) bytes")
+            }
+            hasher.update(piece)
+            left -= Int64(piece.count)
+        }
+        return hasher.finish()
+    }
+}
+
+extension Solver.View {
+    /// Whether its files count and are not known yet.
+    var isUnreadSource: Bool {
+        guard key == nil, case .source(let source) = vertex.operation.op else { return false }
+        return !source.identifier.hasPrefix("docker-image://") && !source.identifier.hasPrefix("oci-layout://")
+    }
+
+    /// Whether its outputs have these layers and no others, by the digests of their archives.
+    func isMade(of outputs: [Int: [Digest]]) -> Bool {
+        !outputs.isEmpty
+            && outputs.allSatisfy { output, diffIDs in
+                let chain = tree(output: output)?.chain
+                return chain?.layers.count == diffIDs.count && chain?.beginning(with: diffIDs) != nil
+            }
+    }
+
+    /// Whether it is a directory of the client's.
+    var isDirectoryOfClient: Bool {
+        guard case .source(let source) = vertex.operation.op else { return false }
+        return source.identifier.hasPrefix("local://")
+    }
+}
+
+extension [VertexID: Solver.View] {
+    /// The trees of a vertex's inputs that exist, and which inputs are directories of the client's.
+    func inputs(of view: Solver.View) -> (trees: [Int: Assignment.Input], directories: Set<Int>) {
+        var trees: [Int: Assignment.Input] = [:]
+        var directories: Set<Int> = []
+        for (index, edge) in view.inputs.enumerated() {
+            guard let input = self[edge.vertex] else { continue }
+            if let tree = input.tree(output: edge.output) { trees[index] = tree }
+            if input.isDirectoryOfClient { directories.insert(index) }
+        }
+        return (trees, directories)
+    }
+}

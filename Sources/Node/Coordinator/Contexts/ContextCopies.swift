@@ -1,0 +1,207 @@
+package import ClusterModel
+package import Execution
+internal import Gossip
+package import Logging
+internal import OCI
+package import Cluster
+internal import Interfaces
+package import Snapshots
+internal import Solver
+internal import Synchronization
+internal import Tasks
+internal import Telemetry
+
+/// Copies of clients' directories on other nodes: a build whose home has died goes on elsewhere, and its client sends only
+/// what has changed since.
+///
+/// Copies are only advice. Whoever has none asks the client for everything, as for a new directory.
+package final class ContextCopies: Sendable {
+    /// Directories of other homes that are remembered; the one that was named longest ago goes first.
+    static let keptMax = 512
+    /// A larger tree stays where it is: its copy would cost more than it is likely to save.
+    static let copiedBytesMax: Int64 = 4 << 30
+    /// A copy takes at most this part of the room that a node has left.
+    static let roomPart: Int64 = 10
+    /// Copies that come here at once; others are left out.
+    static let pullsMax = 4
+    /// How long nodes that may have a copy are waited for; the client is there to be asked.
+    static let answerLimit = Duration.seconds(1)
+    /// How long a copy may take to come to a build; then the client sends the files.
+    static let bringingLimit = Duration.seconds(60)
+    /// A build that is over sooner needs no copy, and one that loses its home sooner soon has sent its files again.
+    static let givingDelay = Duration.seconds(5)
+
+    private struct Kept {
+        var layer: LayerDescriptor
+        var turn: UInt64
+    }
+
+    private struct State {
+        var kept: [Digest: Kept] = [:]
+        var turns: UInt64 = 0
+        var pulls = 0
+    }
+
+    private let dialer: any PeerDialer
+    private let snapshots: SnapshotStore
+    private let fetcher: LayerFetcher
+    private let jobs: Jobs
+    private let logger: Logger
+    private let state = Mutex(State())
+
+    package init(
+        dialer: any PeerDialer, snapshots: SnapshotStore, fetcher: LayerFetcher, jobs: Jobs, logger: Logger
+    ) {
+        self.dialer = dialer
+        self.snapshots = snapshots
+        self.fetcher = fetcher
+        self.jobs = jobs
+        self.logger = logger
+    }
+
+    // MARK: The home's side
+
+    /// Has another node take a copy of a directory's tree if the client is still there after a while; nobody waits for it.
+    func give(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
+        guard layer.bytes <= Self.copiedBytesMax else { return }
+        jobs.start(for: .current) { [self] in
+            let hasLeft: Bool? = try? await withTimeLimit(Self.givingDelay) {
+                await session.waitUntilClosed()
+                return true
+            }
+            if hasLeft == nil, !Task.isCancelled { await give(layer, of: directory) }
+        }
+    }
+
+    /// Has another node take a copy of a directory's tree now.
+    func give(_ layer: LayerDescriptor, of directory: Digest) async {
+        let members = dialer.livePeers.map(\.id)
+        guard let keeper = ContextPlaces.keeper(of: directory, home: dialer.selfID, among: members) else { return }
+        do {
+            _ = try await ask(.keep(directory: directory, layer), keeper)
+        } catch {
+            logger.debug(
+                "a node takes no copy of a client's directory",
+                metadata: ["node": "\(dialer.name(of: keeper))", "error": "\(error)"])
+        }
+    }
+
+    /// Fills the empty `path` with the files of the copy that some node has, if one does.
+    ///
+    /// `progress` shows what the build waits for. Returns the layer of the copy; nil when there is none.
+    @discardableResult
+    func bring(
+        _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
+    ) async -> Digest? {
+        guard let (layer, holder) = await find(directory) else { return nil }
+        let held = HeldLayers(snapshots)
+        defer { held.release() }
+        let reading = TreeReading(
+            tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]), selections: nil)
+        let late = PeerCallError.timedOut(service: PeerService.layer.rawValue, holder)
+        let reason = "fetching the client's files from \(dialer.name(of: holder)), where an earlier build left them"
+        do {
+            try await WaitNotice.during(reason, progress) { _ in
+                try await withTimeLimit(Self.bringingLimit, orThrow: late) { [fetcher] in
+                    _ = try await fetcher.hold(reading, in: held)
+                }
+            }
+            TreeLinks.make(of: snapshots.contentPath(of: layer.id), in: path)
+            snapshots.noteLinks(to: layer.id)
+            return layer.id
+        } catch {
+            // The client has it all.
+            logger.debug("a copy of a client's directory did not come", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
+        if let own = copy(of: directory) { return (own, dialer.selfID) }
+        let members = [dialer.selfID] + dialer.livePeers.map(\.id)
+        let candidates = ContextPlaces.candidates(for: directory, among: members)
+        return await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
+            for peer in candidates where peer != dialer.selfID {
+                group.addTask { [self] in
+                    guard case .copy(let layer?)? = try? await ask(.find(directory: directory), peer),
+                        layer.bytes <= Self.copiedBytesMax
+                    else { return nil }
+                    return (layer, peer)
+                }
+            }
+            defer { group.cancelAll() }
+            for await found in group { if let found { return found } }
+            return nil
+        }
+    }
+
+    /// The peer's answer, if it gives one.
+    private func ask(_ message: ContextMessage, _ peer: PeerID) async throws -> ContextMessage? {
+        let dialer = dialer
+        let late = PeerCallError.timedOut(service: PeerService.directories.rawValue, peer)
+        return try await withTimeLimit(Self.answerLimit, orThrow: late) {
+            let stream = try await dialer.open(.directories, to: peer)
+            return try await withTaskCancellationHandler {
+                defer { stream.reset() }
+                try await stream.send(message.encoded())
+                await stream.finish()
+                return try await stream.receive().map { try ContextMessage(decoding: $0) }
+            } onCancel: {
+                stream.reset()
+            }
+        }
+    }
+
+    // MARK: The keeper's side
+
+    /// The tree that is here of a directory that another home, or this node, has named.
+    func copy(of directory: Digest) -> LayerDescriptor? {
+        state.withLock { $0.kept[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+    }
+
+    /// Answers a peer, or takes the copy that it offers.
+    package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+        guard let bytes = try await stream.receive() else { throw PeerCallError.ended }
+        switch try ContextMessage(decoding: bytes) {
+        case .find(let directory):
+            try await stream.send(ContextMessage.copy(copy(of: directory)).encoded())
+            await stream.finish()
+        case .keep(let directory, let layer):
+            guard layer.bytes <= Self.copiedBytesMax else {
+                throw PeerCallError.malformed("a directory of \(layer.bytes) bytes to keep")
+            }
+            // The home need not wait.
+            await stream.finish()
+            try await pull(layer, from: peer)
+            keep(layer, of: directory)
+        case .copy: throw PeerCallError.malformed("an answer instead of a question")
+        }
+    }
+
+    private func pull(_ layer: LayerDescriptor, from home: PeerID) async throws {
+        let room = MachineSampler.diskFree(at: snapshots.root).map { Int64(clamping: $0) / Self.roomPart }
+        guard snapshots.contains(layer.id) || layer.bytes <= room ?? .max else {
+            throw VertexFailure("there is no room for a copy of \(layer.bytes) bytes")
+        }
+        let hasRoom = state.withLock { state in
+            guard state.pulls < Self.pullsMax else { return false }
+            state.pulls += 1
+            return true
+        }
+        guard hasRoom else { throw VertexFailure("\(Self.pullsMax) other copies are on their way") }
+        defer { state.withLock { $0.pulls -= 1 } }
+        let held = HeldLayers(snapshots)
+        defer { held.release() }
+        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [home])
+        _ = try await fetcher.forCopies.hold(TreeReading(tree: tree, selections: nil), in: held)
+    }
+
+    private func keep(_ layer: LayerDescriptor, of directory: Digest) {
+        state.withLock { state in
+            state.turns += 1
+            state.kept[directory] = Kept(layer: layer, turn: state.turns)
+            guard state.kept.count > Self.keptMax else { return }
+            if let oldest = state.kept.min(by: { $0.value.turn < $1.value.turn }) { state.kept[oldest.key] = nil }
+        }
+    }
+}

@@ -1,0 +1,345 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Execution
+internal import Gossip
+internal import Images
+internal import LLB
+internal import DashboardModel
+internal import Logging
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import Worker
+
+/// Places a vertex and runs it there, on this node or a peer.
+struct Dispatcher: Sendable {
+    struct Work: Sendable {
+        var assignment: Assignment
+        var vertex: Vertex
+        /// What this home node finds the step's clients by when another node asks for them.
+        var asker: String
+        /// The first build that wants it.
+        var build: BuildID
+        var session: (any StepSession)?
+        var entitlements: Set<String>
+        var feed: VertexFeed
+        /// Names of the segment's vertices from this one on.
+        var segment: [String]
+        /// What the rest of the segment reads beside its own results, as far as it exists.
+        var prefetch: @Sendable () async -> [TreeReading]
+        /// Other ways to the result that were weighed before the step was placed, for the report.
+        var alternatives: [BuildReport.Candidate] = []
+        /// Whether a client may look into what a failure leaves behind.
+        var isDebuggable = false
+        /// Names of nodes that get it only if no other takes it.
+        var avoided: Set<String> = []
+        /// As in `Execution`.
+        var shunned: [PeerID]?
+        /// As in `Execution`.
+        var constraints = PlacementConstraints()
+        /// The label constraints of each build that wants it.
+        var buildLabels: [[LabelConstraint]] = []
+        /// Its priority and limit, and the build that it counts against.
+        var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
+        /// As in `Execution`.
+        var link: AskerLink?
+        var keyInBuild: CacheKey?
+        var generation: Int64 = 0
+        /// As in `Execution`.
+        var resetMounts: Set<String> = []
+        /// Hears of the step if it runs at this node.
+        var copies: HomeCopies?
+        /// The times that the home expects; nil for operations that are no steps.
+        var outlook: StepOutlook?
+        /// Those of all builds that want it.
+        var crashes: [StepCrashes] = []
+        /// Hears the seconds that it ran.
+        var timed: @Sendable (Double) async -> Void = { _ in }
+    }
+
+    enum Outcome: Sendable {
+        case finished(VertexResult, VertexOutcome)
+        case failed(VertexFailure)
+        case lost(PeerID)
+        /// The node failed it for a reason that may not be its own.
+        case refused(Refusal)
+        /// No node is left for it; the text names the requirements that nodes do not meet, if any.
+        case unplaceable(String?)
+        case inputLost(Int)
+    }
+
+    /// What came of one placement.
+    private enum Attempt {
+        case ended(Outcome)
+        /// It has not begun, and that node has a free slot; or that node had it, and drains.
+        case givenBack(for: PeerID)
+        /// As in `Execution.Outcome`.
+        case rejected(NodeCapabilities)
+    }
+
+    let placer: Placer
+    let nodeWait: NodeWait
+    let times: StepTimes
+    let executor: Executor
+    let dialer: any PeerDialer
+    /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
+    let keepsSecrets: Bool
+    let logger: Logger
+    let gate = DispatchGate()
+
+    func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        var trail = StepTrail()
+        (trail.build, trail.key, trail.queued) = (work.build, work.assignment.key.digest, UnixTime.now())
+        trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        work.feed.changeTrail { $0 = trail }
+        do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
+            return .failed(VertexFailure("\(error)"))
+        }
+    }
+
+    private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
+        let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
+        let choices: [PlacementConstraints]
+        do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
+        var outcome = Outcome.unplaceable(nil)
+        var wait = await nodeWait.wait(for: work, choices)
+        repeat {
+            for constraints in choices {
+                outcome = await run(work, within: constraints, placed: placed)
+                guard case .unplaceable = outcome else { break }
+            }
+            // The last suitable node may have begun to drain since.
+            guard case .unplaceable = outcome, wait != .timedOut else { break }
+            wait = await nodeWait.wait(for: work, choices)
+        } while wait == .nodeAppeared
+        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(let refusal) = outcome else { return outcome }
+        return .failed(refusal.failure.keptFromOthers)
+    }
+
+    /// Places the vertex, and anew whenever a node gives it back from its queue.
+    private func run(
+        _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
+    ) async -> Outcome {
+        var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
+        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
+        request.sharedMounts = work.vertex.operation.sharedCacheMounts
+        let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
+        var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
+        var moves = StepMoves(request, avoiding: avoided)
+        var work = work
+        var reported: [PeerID: NodeCapabilities] = [:]
+        while let decision = await place(moves.request, avoiding: avoided, reported) {
+            await placed(decision.node)
+            report(decision, of: work)
+            work.shunned = moves.placed(on: decision.node)
+            if decision.isPinned { work.shunned = nil }
+            work.constraints = decision.constraints
+            let attempt = await execute(work, on: decision.node)
+            if !request.sharedMounts.isEmpty { await placer.releaseMounts(of: work.assignment.vertex) }
+            await placer.ended(on: decision.node)
+            let free: PeerID
+            switch attempt {
+            case .ended(let outcome):
+                if decision.node != dialer.selfID, isLeftToCoordinator(work, after: outcome) {
+                    return await run(work, within: coordinatorOnly, placed: placed)
+                }
+                return await explaining(outcome, of: work, wanted: constraints, reported)
+            case .rejected(let capabilities):
+                guard !Task.isCancelled else { return .lost(decision.node) }
+                // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
+                if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
+                let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
+                work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+                continue
+            case .givenBack(let node): free = node
+            }
+            if free == decision.node {
+                guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
+                avoided.append(free)
+                let line = "node \(dialer.name(of: free)) drains: the step begins again at another node"
+                work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+                continue
+            }
+            guard !Task.isCancelled, moves.givenBack(for: free) else { return .lost(decision.node) }
+            let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
+            work.feed.status(
+                id: "moving from the queue of \(busy) to a free slot of \(next)", name: "", current: 0, total: 0,
+                done: true)
+        }
+        return .unplaceable(await placer.explain(moves.request.constraints, reported: reported))
+    }
+
+    private func place(
+        _ request: PlacementRequest, avoiding avoided: [PeerID], _ reported: [PeerID: NodeCapabilities]
+    ) async -> PlacementDecision? {
+        guard !avoided.isEmpty else { return await placer.place(request, reported: reported) }
+        var elsewhere = request
+        elsewhere.constraints.excludedNodes += avoided
+        if let decision = await placer.place(elsewhere, reported: reported) { return decision }
+        return await placer.place(request, reported: reported)
+    }
+
+    /// Whether the work asks the client for what nobody else may hear: secrets, an agent, or a registry login.
+    private func usesSecrets(_ work: Work) async -> Bool {
+        let operation = work.vertex.operation
+        guard let image = operation.imageReference else { return operation.usesSecrets }
+        // Nobody is there who could have it: the client need not be asked again.
+        if dialer.livePeers.isEmpty { return true }
+        // A client that does not answer may have a login.
+        return
+            (try? await executor.images.hasLogin(
+                for: image, credentials: SessionCredentials(work.session))) ?? true
+    }
+
+    /// Lets a node that runs a step fetch what a later one reads.
+    func prefetch(_ reading: TreeReading, at node: PeerID) async {
+        guard node != dialer.selfID else { return executor.prefetcher.add([reading]) }
+        do {
+            let stream = try await dialer.open(.prefetch, to: node)
+            try await stream.send(PeerMessage.prefetch(reading))
+            await stream.finish()
+            while try await stream.receive() != nil {}
+        } catch {
+            logger.debug(
+                "cannot ask a node to prefetch a tree",
+                metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+        }
+    }
+
+    private func report(_ decision: PlacementDecision, of work: Work) {
+        if !dialer.livePeers.isEmpty { work.feed.place(on: dialer.name(of: decision.node)) }
+        work.feed.changeReport { report in
+            report.node = dialer.name(of: decision.node)
+            report.attempts = work.assignment.excluded.count + 1
+            report.candidates =
+                work.alternatives
+                + decision.candidates.map {
+                    BuildReport.Candidate(
+                        node: dialer.name(of: $0.candidate.peer), queueDelaySeconds: $0.queueDelaySeconds,
+                        bytesToPull: $0.candidate.bytesToPull, scoreSeconds: $0.scoreSeconds)
+                }
+        }
+    }
+
+    private func execute(_ work: Work, on node: PeerID) async -> Attempt {
+        // Known only now: what comes to be later is told to the node when it does.
+        let prefetch = await work.prefetch()
+        var execution = Execution(
+            asker: work.asker, build: work.build,
+            home: dialer.selfID, operation: work.vertex.operation,
+            resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
+            name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
+            inputs: work.assignment.inputs, entitlements: work.entitlements, session: work.session,
+            ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
+            isDebuggable: work.isDebuggable)
+        (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
+        (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)
+        execution.shunned = work.shunned
+        execution.constraints = work.constraints
+        execution.outlook = work.outlook
+        execution.resetMounts = work.resetMounts
+        execution.buildPriority = work.terms.terms.priority
+        (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
+        var lost: PeerID?
+        defer { for crashes in work.crashes { crashes.ended(work.assignment.key, lost: lost) } }
+        do {
+            let outcome =
+                node == dialer.selfID
+                ? try await executeHere(execution, work)
+                : try await executor.remote.execute(execution, on: node, observer(of: work))
+            return await finish(work, outcome, on: node)
+        } catch {
+            guard node != dialer.selfID else {
+                return .ended(failed(VertexFailure("\(error)", blame: .unclear), on: node))
+            }
+            logger.info(
+                "a peer did not finish a step", metadata: ["node": "\(dialer.name(of: node))", "error": "\(error)"])
+            if !Task.isCancelled, dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining }) {
+                lost = node
+            }
+            return .ended(.lost(node))
+        }
+    }
+
+    private func executeHere(_ execution: Execution, _ work: Work) async throws -> Execution.Outcome {
+        guard let copies = work.copies else { return try await executor.executeInSpan(execution, observer(of: work)) }
+        let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
+        return try await copies.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
+            try await executor.executeInSpan(execution, observer(of: work))
+        }
+    }
+
+    private func failed(_ failure: VertexFailure, on node: PeerID) -> Outcome {
+        guard failure.blame != .work else { return .failed(failure) }
+        return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
+    }
+
+    private func finish(_ work: Work, _ outcome: Execution.Outcome, on node: PeerID) async -> Attempt {
+        switch outcome {
+        case .failed(let failure): return .ended(failed(failure, on: node))
+        case .inputLost(let index): return .ended(.inputLost(index))
+        case .givenBack(let free): return .givenBack(for: free)
+        case .rejected(let capabilities): return .rejected(capabilities)
+        case .finished(let record, let merged, let moved, let seconds):
+            if !merged {
+                await placer.ran(work.vertex.name, seconds: seconds)
+                await work.timed(seconds)
+                if case .exec = work.vertex.operation.op { times.tell(work.vertex.name, seconds: seconds) }
+            }
+            if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
+                await placer.downloaded(bytes: moved.registry, seconds: seconds)
+            }
+            work.feed.changeReport {
+                $0.seconds = seconds
+                $0.moved = moved
+            }
+            let holder = record.result.holders.first ?? node
+            if merged, holder != node { work.feed.place(on: dialer.name(of: holder)) }
+            return .ended(.finished(record.result, merged ? .merged(with: holder) : .executed(on: node)))
+        }
+    }
+
+    private func observer(of work: Work) -> Execution.Observer {
+        let feed = work.feed
+        return Execution.Observer(
+            started: {
+                feed.changeTrail { $0.ran = UnixTime.now() }
+                feed.begin()
+            }, log: { feed.log($0, $1) },
+            progress: { [crashes = work.crashes, key = work.assignment.key] id, name, current, total, done in
+                guard name == StepAttempt.statusName else {
+                    return feed.status(id: id, name: name, current: current, total: total, done: done)
+                }
+                let node = PeerID(rawValue: UInt64(bitPattern: current))
+                for build in crashes { build.began(key, on: node, named: id) }
+            })
+    }
+}
+
+extension VertexFailure {
+    /// The failure of work that no other node may try, as the cluster has no key.
+    var keptFromOthers: VertexFailure {
+        var failure = self
+        failure.message +=
+            "; no other node is tried, as this uses the client's secrets or logins and the cluster has no key: "
+            + "give its nodes one with --cluster-key-file"
+        failure.blame = .work
+        return failure
+    }
+}
+
+extension Pb_Op {
+    /// The image of a registry that the op pulls; nil when it does something else.
+    var imageReference: Reference? {
+        let scheme = "docker-image://"
+        guard case .source(let source) = op, source.identifier.hasPrefix(scheme) else { return nil }
+        return try? Reference(parsing: String(source.identifier.dropFirst(scheme.count)))
+    }
+
+    /// Whether it asks the client for what nobody else may see.
+    var usesSecrets: Bool {
+        guard case .exec(let exec) = op else { return false }
+        return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
+    }
+}

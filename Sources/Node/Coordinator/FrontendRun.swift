@@ -1,0 +1,223 @@
+internal import DockerfileFrontend
+internal import Foundation
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// Runs a frontend for a build.
+///
+/// The Dockerfile frontend is the only one; another one is told to the caller by name, who may run its image.
+struct FrontendRun: Sendable {
+    private static let builtIn = "dockerfile.v0"
+
+    let build: Build
+    let node: HomeParts
+
+    func run(
+        _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
+    ) async throws -> BuildResult {
+        await build.progress.showLink()
+        let image = attributes["source"] ?? ""
+        let isBuiltIn = name == Self.builtIn || (name == "gateway.v0" && Self.isDockerfile(image))
+        if name == "gateway.v0", !image.isEmpty { try checkAllowed(image) }
+        guard name != Self.builtIn || node.frontends.allowsDockerfile else {
+            throw BuildError("the frontend \(name) is disabled on this node; see frontend.\"\(name)\" in its settings")
+        }
+        guard isBuiltIn else {
+            var error = BuildError(
+                "frontend \"\(name)\"\(image.isEmpty ? "" : " with source \(image)") is not supported; use \(Self.builtIn)"
+            )
+            if name == "gateway.v0", !image.isEmpty { error.missing = .frontendImage(image, line: nil) }
+            throw error
+        }
+        let output: FrontendOutput
+        let environment = Environment(build: build, node: node)
+        do {
+            output = try await DockerfileBuild.run(attributes: attributes, environment: environment, inputs: inputs)
+        } catch let error as DockerfileError {
+            for warning in error.warnings { await build.warn(Self.warning(warning)) }
+            var failure = Self.buildError(error)
+            if case .frontendImage(let image, _)? = failure.missing { try checkAllowed(image, at: failure.sources) }
+            failure.denyMessages = environment.denyMessages
+            throw failure
+        }
+        for warning in output.warnings { await build.warn(Self.warning(warning)) }
+        var references: [String: BuildReference] = [:]
+        for result in output.results {
+            references[result.id] = try await build.load(result.definition, policies: [])
+        }
+        let form: BuildResult.References =
+            if output.results.isEmpty {
+                .none
+            } else if output.isMultiPlatform {
+                .platforms(references)
+            } else {
+                .single(references[output.results[0].id] ?? .scratch)
+            }
+        return try await SBOMScan(build: build, node: node).added(
+            to: BuildResult(references: form, metadata: output.metadata), attributes: attributes,
+            targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
+    }
+
+    private func checkAllowed(_ image: String, at sources: [BuildError.SourceLocation] = []) throws {
+        guard let refusal = node.frontends.refusal(ofImage: image) else { return }
+        var error = BuildError(refusal)
+        error.sources = sources
+        throw error
+    }
+
+    private static func isDockerfile(_ image: String) -> Bool {
+        image.hasPrefix("docker/dockerfile") || image.hasPrefix("docker.io/docker/dockerfile")
+    }
+
+    private static func buildError(_ error: DockerfileError) -> BuildError {
+        var failure = BuildError(error.message)
+        switch error.code {
+        case .unsupportedSubrequest(let name): failure.missing = .subrequest(name)
+        case .unsupportedCapability(let name): failure.missing = .frontendCapability(name)
+        case .unsupportedFrontend(let line):
+            let image = line.split(separator: " ").first.map(String.init) ?? ""
+            failure.missing = .frontendImage(image, line: line)
+        default: break
+        }
+        if let source = error.source, !error.lines.isEmpty {
+            failure.sources = [
+                BuildError.SourceLocation(info: sourceInfo(source), ranges: error.lines.flatMap(ranges))
+            ]
+        }
+        return failure
+    }
+
+    private static func warning(_ warning: FrontendWarning) -> BuildWarning {
+        var result = BuildWarning(vertex: warning.vertex, short: warning.short)
+        result.detail = [warning.detail]
+        result.url = warning.url
+        result.source = sourceInfo(warning.source)
+        result.ranges = warning.lines.flatMap(ranges)
+        return result
+    }
+
+    private static func sourceInfo(_ source: DockerfileSource) -> Pb_SourceInfo {
+        .with {
+            $0.filename = source.filename
+            $0.data = Data(source.bytes)
+            $0.definition = source.definition
+            $0.language = "Dockerfile"
+        }
+    }
+
+    /// One range a line, as BuildKit's clients know it.
+    private static func ranges(_ lines: LineRange) -> [Pb_Range] {
+        (lines.start...max(lines.start, lines.end)).map { line in
+            .with {
+                $0.start.line = Int32(clamping: line)
+                $0.end.line = Int32(clamping: line)
+            }
+        }
+    }
+}
+
+extension BuildResult {
+    private struct PlatformList: Decodable {
+        struct Entry: Decodable { var ID: String }
+        var Platforms: [Entry]
+    }
+
+    /// The place of each platform id in the request, as the frontend tells it; empty when it does not.
+    var platformOrder: [String: Int] {
+        guard let bytes = metadata["refs.platforms"],
+            let list = try? JSONDecoder().decode(PlatformList.self, from: Data(bytes))
+        else { return [:] }
+        return Dictionary(list.Platforms.enumerated().map { ($1.ID, $0) }) { first, _ in first }
+    }
+}
+
+/// What the Dockerfile frontend asks for, answered by the build that it works for.
+private final class Environment: FrontendEnvironment {
+    private static let imageScheme = "docker-image://"
+
+    private let build: Build
+    private let node: HomeParts
+    /// An image reference means one digest for the whole build, however often it is named.
+    private let resolved = Mutex<[String: ResolvedSource]>([:])
+    /// Why the client's policy refused a source; the frontend passes only the error's text on.
+    private let denials = Mutex<[String]>([])
+
+    init(build: Build, node: HomeParts) {
+        self.build = build
+        self.node = node
+    }
+
+    var denyMessages: [String] { denials.withLock { $0 } }
+    var sessionID: String { build.request.session?.id ?? "" }
+    var buildPlatforms: [Platform] { node.platforms.isEmpty ? [.host] : node.platforms }
+
+    func readFile(_ path: String, bytesMax: Int?, in definition: Pb_Definition) async throws -> [UInt8]? {
+        let reference = try await build.load(definition, policies: [])
+        do {
+            return try await build.readFile(reference, path: path, range: bytesMax.map { 0..<Int64($0) })
+        } catch let error as BuildError
+            where error.message.hasSuffix("no such file or directory") && error.vertex == nil
+        {
+            return nil
+        }
+    }
+
+    func modificationTime(of source: Pb_SourceOp, logName: String) async throws -> Int64? {
+        try await build.progress.around(logName) { [build] vertex in
+            try await build.resolve(SourceQuery(source), shownBy: vertex).modified
+        }
+    }
+
+    func newestFileTime(in definition: Pb_Definition) async throws -> Int64? {
+        try await build.newestFileTime(of: try await build.load(definition, policies: []))
+    }
+
+    func resolveImage(
+        _ reference: Reference, platform: Platform, resolveMode: String, logName: String
+    ) async throws -> BaseImage {
+        var query = SourceQuery(.with { $0.identifier = Self.imageScheme + "\(reference)" }, platform: platform)
+        query.resolveMode = resolveMode
+        let found = try await resolve(query, "\(reference) \(platform)", logName: logName)
+        guard found.source.identifier.hasPrefix(Self.imageScheme) else {
+            throw SourceReplaced(image: reference.description, source: found.source.identifier)
+        }
+        guard let digest = found.digest else { throw BuildError("\(reference): no digest") }
+        let name = String(found.source.identifier.dropFirst(Self.imageScheme.count))
+        return BaseImage(try Reference(parsing: name), digest: digest, config: found.config)
+    }
+
+    func resolveOCILayout(
+        store: String, digest: Digest, platform: Platform, logName: String
+    ) async throws -> (digest: Digest, config: [UInt8]) {
+        let source = Pb_SourceOp.with {
+            $0.identifier = "oci-layout://\(store)@\(digest)"
+            $0.attrs = ["oci.store": store]
+        }
+        let found = try await resolve(
+            SourceQuery(source, platform: platform), "\(store) \(digest) \(platform)", logName: logName)
+        return (found.digest ?? digest, found.config)
+    }
+
+    private func resolve(_ query: SourceQuery, _ key: String, logName: String) async throws -> ResolvedSource {
+        if let known = resolved.withLock({ $0[key] }) { return known }
+        let found: ResolvedSource
+        do {
+            found = try await build.progress.around(logName) { [build] vertex in
+                let found = try await build.resolve(query, shownBy: vertex)
+                if let warning = found.warning { await build.warn(BuildWarning(vertex: vertex, short: warning)) }
+                return found
+            }
+        } catch let error as BuildError {
+            denials.withLock { $0 += error.denyMessages }
+            throw error
+        }
+        return resolved.withLock { resolved in
+            if let first = resolved[key] { return first }
+            resolved[key] = found
+            return found
+        }
+    }
+}

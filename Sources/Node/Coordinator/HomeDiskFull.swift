@@ -1,0 +1,32 @@
+internal import ClusterModel
+internal import Execution
+
+/// The home node of a build has no room for what only it can take: what its client sends and gets.
+struct HomeDiskFull: Error, CustomStringConvertible {
+    /// With less free space than this an error is one of the disk, whatever it says.
+    private static let fullBytes: UInt64 = 1 << 20
+
+    var part: String
+    var path: String
+    var bytesFree: UInt64
+    var cause: String
+
+    var description: String {
+        "the node that leads this build has no room for \(part): the disk of \(path) has \(bytesFree) bytes free; "
+            + "run `peerbuild prune --node NODE`, free space there, or submit the build to another node (\(cause))"
+    }
+
+    /// Runs `body`, and says what helps where it fails for want of room on the disk of `path`.
+    static func explaining<Value: Sendable>(
+        _ part: String, at path: String, _ body: @Sendable () async throws -> Value
+    ) async throws -> Value {
+        do {
+            return try await body()
+        } catch {
+            guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
+            let free = MachineSampler.diskFree(at: path) ?? .max
+            guard Blame(of: error) == .node(.disk) || free < fullBytes else { throw error }
+            throw HomeDiskFull(part: part, path: path, bytesFree: free, cause: "\(error)")
+        }
+    }
+}

@@ -1,0 +1,71 @@
+internal import CacheMap
+internal import Images
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import Solver
+
+/// Images and repositories belong to those whom their servers let have them.
+///
+/// Vertices and records are shared by all builds that have them; so each build asks for its sources itself, before it
+/// shares anything.
+extension SourceIdentification {
+    private static let scheme = "docker-image://"
+
+    /// Asks for all images and git refs of a graph with the build's own login, those that its session asked for aside.
+    ///
+    /// - Throws: `SolveFailure` of the first one that is refused.
+    func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws {
+        let sources = graph.vertices.filter { Self.image(of: $0) != nil || Self.repository(of: $0) != nil }
+        guard !sources.isEmpty else { return }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            for vertex in sources {
+                group.addTask { try await admit(vertex, session: session, progress: progress) }
+            }
+            try await group.waitForAll()
+        }
+    }
+
+    private func admit(_ vertex: Vertex, session: (any ClientSession)?, progress: BuildProgress) async throws {
+        let report: OperationContext.Progress = { id, name, current, total, done in
+            progress.begin(vertex.digest)
+            progress.status(of: vertex.digest, id: id, name: name, current: current, total: total, done: done)
+        }
+        do {
+            if let source = Self.repository(of: vertex) {
+                try await admit(source, session, report)
+            } else if let source = Self.image(of: vertex) {
+                _ = try await images.digest(
+                    of: try Reference(parsing: String(source.identifier.dropFirst(Self.scheme.count))),
+                    mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
+                    credentials: SessionCredentials(session), progress: report)
+            }
+        } catch {
+            try Task.checkCancellation()
+            progress.begin(vertex.digest)
+            progress.complete(vertex.digest, isCached: false, error: "\(error)")
+            throw SolveFailure(vertex: vertex.digest, failure: VertexFailure("\(error)"))
+        }
+    }
+
+    private static func image(of vertex: Vertex) -> Pb_SourceOp? {
+        guard case .source(let source) = vertex.operation.op, source.identifier.hasPrefix(scheme) else { return nil }
+        return source
+    }
+
+    /// The vertex with the digest that its tag had when it was keyed: the tag may mean something else by now.
+    func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
+        if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
+        guard let source = Self.image(of: vertex),
+            var reference = try? Reference(parsing: String(source.identifier.dropFirst(Self.scheme.count))),
+            reference.digest == nil,
+            let digest = try? await images.digest(of: reference, credentials: SessionCredentials(session))
+        else { return vertex }
+        reference.digest = digest
+        var operation = vertex.operation
+        operation.source.identifier = Self.scheme + reference.description
+        return Vertex(
+            digest: vertex.digest, bytes: vertex.bytes, operation: operation, inputs: vertex.inputs,
+            metadata: vertex.metadata)
+    }
+}

@@ -1,0 +1,128 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Execution
+internal import Foundation
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import Snapshots
+internal import Solver
+internal import CacheMiss
+internal import Transfer
+
+/// Writes down what the steps of a build were made of, from what the solver knew when the build ended.
+struct InputRecording: Sendable {
+    /// A shorter secret is not sought in names of steps: it would be found in other words.
+    private static let secretBytesMin = 4
+
+    let request: BuildRequest
+    /// In the order in which they were loaded.
+    let graphs: [DefinitionGraph]
+    let outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
+    let contents: [Digest: [Int: Digest]]
+    let progress: BuildProgress
+    let snapshots: SnapshotStore
+
+    /// The solver must still hold the build.
+    init(of build: Build) async {
+        (request, progress, snapshots) = (build.request, build.progress, build.node.snapshots)
+        graphs = build.graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
+        outcomes = await build.node.solver.outcomes(for: request.reference)
+        contents = await build.node.solver.contentDigests(for: request.reference)
+    }
+
+    /// Nil for a build without steps, and beyond the limits of `BuildInputs`.
+    func recorded(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
+        guard !outcomes.isEmpty, outcomes.count <= BuildInputs.stepsMax else { return nil }
+        var places: [Digest: Int] = [:]
+        var vertices: [Vertex] = []
+        for vertex in graphs.lazy.flatMap(\.vertices)
+        where outcomes[vertex.digest] != nil && places[vertex.digest] == nil {
+            places[vertex.digest] = vertices.count
+            vertices.append(vertex)
+        }
+        let secrets = secrets(in: vertices, masks)
+        var (inputs, lister) = (BuildInputs(), Lister(snapshots: snapshots))
+        for vertex in vertices {
+            var taken: [StepRecord.Input] = []
+            for (index, dependency) in InputDependency.all(of: vertex).enumerated() {
+                let edge = vertex.inputs[index]
+                guard let place = places[edge.vertex] else { return nil }
+                var input = StepRecord.Input(step: place)
+                var selections = [ContentSelection(path: "/")]
+                if case .content(let read) = dependency { (selections, input.isContent) = (read, true) }
+                input.content = contents[vertex.digest]?[index].map(StepRecord.fingerprint) ?? ""
+                input.listing = files(of: vertices[place]).flatMap { lister.list(selections, of: $0) }
+                taken.append(input)
+            }
+            let operation = CacheKeyAlgebra.definitionKey(of: vertex, inputs: []).digest
+            var step = StepRecord(vertex, operation: operation, inputs: taken) { text in
+                secrets.reduce(masks.withoutLogins(text)) { $0.replacingOccurrences(of: $1, with: RecordedInputs.mask) }
+            }
+            step.key = outcomes[vertex.digest]?.key.map { StepRecord.fingerprint($0.digest) } ?? ""
+            (step.outcome, step.node) = progress.outcome(of: vertex.digest)
+            inputs.steps.append(step)
+        }
+        inputs.listings = lister.listings
+        let bytes = inputs.encoded
+        guard bytes.count <= BuildInputs.bytesMax else { return nil }
+        let likeness = BuildLikeness(
+            inputs, options: request.attributes,
+            image: request.exporters.lazy.compactMap { $0.attributes["name"] }.first ?? "",
+            directory: request.session?.sharedKey ?? "")
+        return RecordedInputs(bytes: bytes, likeness: likeness.words)
+    }
+
+    /// Values that a frontend may have written into names of steps, the longest first.
+    private func secrets(in vertices: [Vertex], _ masks: RecordedInputs.Masks) -> [String] {
+        var values = Set(request.attributes.filter { masks.isSecret($0.key) }.values)
+        for variable in Set(vertices.flatMap(\.operation.exec.meta.env)) {
+            let name = variable.prefix { $0 != "=" }
+            if masks.isSecret(String(name)) { values.insert(String(variable.dropFirst(name.count + 1))) }
+        }
+        return values.filter { $0.utf8.count >= Self.secretBytesMin }.sorted { ($0.count, $0) > ($1.count, $1) }
+    }
+
+    /// The tree of a directory, repository or download, if it is on this node.
+    private func files(of vertex: Vertex) -> LayerChain? {
+        guard case .source(let source) = vertex.operation.op,
+            !["docker-image://", "oci-layout://"].contains(where: source.identifier.hasPrefix),
+            let chain = outcomes[vertex.digest]?.result?.outputs.first ?? nil
+        else { return nil }
+        return chain.layers.allSatisfy { snapshots.contains($0.id) } ? chain : nil
+    }
+
+    /// Lists each part of a tree once, within the bytes that one build has for that.
+    private struct Lister {
+        private struct Part: Hashable {
+            let tree: Digest
+            let selections: [ContentSelection]
+        }
+
+        let snapshots: SnapshotStore
+        private(set) var listings: [ContentListing] = []
+        private var places: [Part: Int] = [:]
+        private var room = BuildInputs.listingBytesMax
+
+        init(snapshots: SnapshotStore) { self.snapshots = snapshots }
+
+        mutating func list(_ selections: [ContentSelection], of chain: LayerChain) -> Int? {
+            let part = Part(tree: chain.id, selections: selections)
+            if let place = places[part] { return place }
+            // Some room stays for later steps.
+            guard let tree = try? snapshots.tree(of: chain),
+                let listing = ContentListing(of: tree, selections.map(ContentSelector.init), bytesMax: room / 4 * 3)
+            else { return nil }
+            room -= listing.bytes.count
+            places[part] = listings.count
+            listings.append(listing)
+            return listings.count - 1
+        }
+    }
+}
+
+extension SolverShell {
+    fileprivate func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] {
+        ContentsRead(by: build, in: solver).digests
+    }
+}

@@ -1,0 +1,101 @@
+package import ClusterModel
+internal import Foundation
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import SwiftProtobuf
+
+/// Answers what steps on other nodes ask of the clients of this node's builds.
+package struct SessionServer: Sendable {
+    /// The clients that are behind an asker at this home node: a vertex that it gave away, or a build; nil when they have
+    /// gone.
+    let session: @Sendable (_ asker: String) async -> (any StepSession)?
+    /// Whether members hear secrets and logins and talk to agents: only those that have proved a cluster key.
+    let givesSecrets: Bool
+
+    /// Answers one question, or carries an agent's connection or an output until it ends.
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_SessionRequest.self)
+        guard let session = await session(request.build) else {
+            try await stream.send(
+                Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client that waited for this has gone" })
+            await stream.finish()
+            return
+        }
+        switch request.ask {
+        // What needs them stays at home then. A step of another node that this client only waits for gets nothing from it.
+        case .secret where !givesSecrets, .credentialsHost where !givesSecrets, .hasSshAgent_p where !givesSecrets,
+            .registryToken where !givesSecrets:
+            try await stream.send(Peerbuild_Peer_V1_SessionReply())
+            return await stream.finish()
+        case .sshAgent where !givesSecrets:
+            throw PeerCallError.malformed("an SSH agent, without a cluster key")
+        // Nor may anybody who finds the port write to a client's disk.
+        case .fileOutput where !givesSecrets, .directoryOutput where !givesSecrets:
+            throw PeerCallError.malformed("a result for a client, without a cluster key")
+        default: break
+        }
+        switch (request.ask, session as? any ClientSession) {
+        case (.sshAgent(let id), _): return try await forward(try await session.connectSSHAgent(id), stream)
+        case (.fileOutput(let index), let client?):
+            return await OutputRelay(session: client, stream: stream).file(exporter: index, metadata: request.metadata)
+        case (.directoryOutput(let index), let client?):
+            return await OutputRelay(session: client, stream: stream)
+                .directory(exporter: index, metadata: request.metadata)
+        default: break
+        }
+        var reply = Peerbuild_Peer_V1_SessionReply()
+        do {
+            reply = try await answer(request, session)
+        } catch {
+            reply.error = "\(error)"
+        }
+        try await stream.send(reply)
+        await stream.finish()
+    }
+
+    private func answer(
+        _ request: Peerbuild_Peer_V1_SessionRequest, _ session: any StepSession
+    ) async throws -> Peerbuild_Peer_V1_SessionReply {
+        var reply = Peerbuild_Peer_V1_SessionReply()
+        switch request.ask {
+        case .secret(let id):
+            guard let secret = try await session.secret(id) else { break }
+            reply.found = true
+            reply.secret = Data(secret)
+        case .credentialsHost(let host):
+            guard let credentials = try await session.credentials(forHost: host) else { break }
+            reply.found = true
+            reply.username = credentials.username
+            reply.password = credentials.secret
+        case .registryToken(let asked):
+            let request = RegistryTokenRequest(
+                host: asked.host, realm: asked.realm, service: asked.service, scopes: asked.scopes)
+            guard let token = try await session.registryToken(for: request) else { break }
+            reply.found = true
+            reply.token = token.text
+            reply.tokenLifetimeSeconds = token.lifetimeSeconds
+        case .hasSshAgent_p(let id): reply.found = try await session.hasSSHAgent(id)
+        case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty question")
+        }
+        return reply
+    }
+
+    private func forward(_ agent: any ByteDuplex, _ stream: any PeerStream) async throws {
+        defer {
+            agent.close()
+            stream.reset()
+        }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                while let bytes = try await stream.receive() { try await agent.write(bytes) }
+                await agent.finishWriting()
+            }
+            group.addTask {
+                while let bytes = try await agent.read() { try await stream.send(bytes) }
+                await stream.finish()
+            }
+            try await group.waitForAll()
+        }
+    }
+}

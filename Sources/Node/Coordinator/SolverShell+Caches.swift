@@ -1,0 +1,158 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Execution
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import Telemetry
+
+/// Caches outside the cluster, as the solver wants them looked at and read.
+extension SolverShell {
+    /// A vertex of a build and all that it is made of, as they stand.
+    func lineage(of vertex: Digest, for build: BuildID) -> [Solver.View] {
+        Solver.View.lineage(of: vertex, for: build, in: solver)
+    }
+
+    private func surroundings(of id: VertexID) -> [Solver.View] { Solver.View.surroundings(of: id, in: solver) }
+
+    /// The record of a key, wherever it is, even if its holder's digest has not arrived yet.
+    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, asksAll: true) }
+
+    /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
+    private func filter(for id: VertexID) -> RecordIndex.Filter {
+        { await self.admits($0, for: id) }
+    }
+
+    private func admits(_ record: FoundRecord, for id: VertexID) -> Bool {
+        records.isValid(record) && AssumedRuns(of: record, for: id, in: solver) != nil
+    }
+
+    private func admits(_ runs: Lineage, for id: VertexID) -> Bool { AssumedRuns(of: runs, for: id, in: solver) != nil }
+
+    func lookUp(_ id: VertexID, _ key: CacheKey) async {
+        let span = beginSpan("cache request: ", of: id)
+        defer { span?.end() }
+        // A peer may have just imported this result without those above it. Until its digest arrives, they would run.
+        let asksAll = hasMoved(id) || Solver.View.mightSpareSteps(id, in: solver)
+        if let record = await records.find(key, asksAll: asksAll, accepts: filter(for: id)) {
+            return handle(.lookedUp(id, key: key, record: record))
+        }
+        // A build that names no cache does not wait until those of another build are read.
+        let owners = owners(of: id)
+        let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }
+        let readable = owners.flatMap { build, client in client.imports.map { (build, $0) } }
+            .filter { mayWait || $0.1.isRead }
+        var isSpeculative = false
+        for (_, imports) in readable {
+            let lineage = Solver.View.lineage(of: id, in: solver, beyond: imports.matchedVertices)
+            isSpeculative = lineage.last?.isSpeculative == true
+            let offer = await imports.offer(lineage, key: key) {
+                await self.admits($0, for: id)
+            }
+            guard let offer else { continue }
+            let priced = await dispatcher.placer.priced(offer, step: solver.vertex(id)?.name ?? "")
+            return handle(.offered(id, key: key, priced))
+        }
+        // Only what nobody has can be spared: an offer is still there when somebody wants it later.
+        for (build, imports) in readable {
+            if isSpeculative, let reads = await imports.reads(ofKnown: id) {
+                return handle(.spared(id, key: key, reads: reads))
+            }
+            let reads = await imports.spares(id, for: build, after: solver.requestsSeen) {
+                await self.surroundings(of: id)
+            }
+            if let reads { return handle(.spared(id, key: key, reads: reads)) }
+        }
+        // Another build may want the vertex by now: what a cancelled look-up has not found says nothing.
+        guard !Task.isCancelled else { return }
+        handle(.lookedUp(id, key: key, record: nil))
+    }
+
+    /// Brings the result here that one of the builds' caches has.
+    func load(_ id: VertexID, _ key: CacheKey) async {
+        guard let vertex = solver.vertex(id) else { return }
+        let span = beginSpan("load cache: ", of: id)
+        defer { span?.end() }
+        let feed = feed(of: id)
+        let progress: OperationContext.Progress = { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) }
+        let place = Promise<String>()
+        let record = try? await dispatcher.executor.bring(
+            key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)
+        ) {
+            [self] in
+            await load(id, vertex, key, place, progress)
+        }
+        guard !Task.isCancelled else { return }
+        handle(.lookedUp(id, key: key, record: record))
+        // Unless somebody else had made or loaded it meanwhile.
+        if case .success(let name) = place.outcome { feed.changeReport { $0.node = name } }
+    }
+
+    /// Loads from the first cache that gives the result, and says which one that was.
+    private func load(
+        _ id: VertexID, _ vertex: Vertex, _ key: CacheKey, _ place: Promise<String>,
+        _ progress: @escaping OperationContext.Progress
+    ) async -> Executor.Loaded? {
+        for imports in owners(of: id).flatMap(\.1.imports) {
+            let start = ContinuousClock.now
+            let loaded = await imports.load(id, name: vertex.name, at: dialer.selfID, progress: progress)
+            guard !Task.isCancelled else { return nil }
+            guard let loaded else { continue }
+            await dispatcher.placer.downloaded(
+                bytes: loaded.bytes, seconds: (ContinuousClock.now - start) / .seconds(1))
+            place.fulfil(loaded.place)
+            return await recorded(FoundRecord(canonicalKey: key, result: loaded.result), of: id, vertex)
+        }
+        return nil
+    }
+
+    /// Records a loaded result, if it has all that the operation makes.
+    ///
+    /// The keys that its own key derives from are recorded with it, so that a build without the remote cache finds it too.
+    private func recorded(_ record: FoundRecord, of id: VertexID, _ vertex: Vertex) async -> Executor.Loaded {
+        guard vertex.isWhole(record.result) else { return Executor.Loaded(record, isRecorded: false) }
+        do {
+            try await records.add(
+                keyOnly: Solver.View.lineage(of: id, in: solver).dropLast().compactMap { view in
+                    guard let key = view.key, view.result == nil, !view.inputs.isEmpty else { return nil }
+                    // A definition key stands for the files of particular runs; any other key is valid by itself.
+                    let lineage = view.isKeyedByDefinition ? record.result.lineage : Lineage()
+                    return (FoundRecord(keyOnly: key, lineage: lineage), view.vertex.name)
+                })
+            try await records.add(record, key: record.canonicalKey, aliases: [], cost: 0, name: vertex.name)
+            return Executor.Loaded(record, isRecorded: true)
+        } catch {
+            logger.warning("cannot record a result", metadata: ["error": "\(error)"])
+            return Executor.Loaded(record, isRecorded: false)
+        }
+    }
+}
+
+extension BuildProgress {
+    /// Says that a step failed which was to be sooner than the result that a cache has.
+    func warn(_ failure: VertexFailure, instead name: String) {
+        warn(
+            "loading the cached result of \(name)",
+            "\(name) failed, though a cache has its result, which is taken instead: \(failure)")
+    }
+}
+
+extension OutsideOffer {
+    /// What the report of a vertex calls the estimate of its run, when that was weighed against a cache.
+    private static let anyNode = "any-node"
+
+    /// Both ways to the result, with their seconds.
+    var candidates: [BuildReport.Candidate] {
+        let fetch = BuildReport.Candidate(
+            node: place, queueDelaySeconds: 0, bytesToPull: max(0, bytes), scoreSeconds: fetchSeconds)
+        guard let runSeconds else { return [fetch] }
+        return [
+            fetch,
+            BuildReport.Candidate(
+                node: Self.anyNode, queueDelaySeconds: 0, bytesToPull: 0, scoreSeconds: runSeconds),
+        ]
+    }
+}

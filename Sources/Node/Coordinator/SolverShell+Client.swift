@@ -1,0 +1,40 @@
+internal import ClusterModel
+internal import Execution
+internal import Interfaces
+internal import Provenance
+internal import Telemetry
+
+extension SolverShell {
+    /// What the shell needs to know of a build that it solves for.
+    struct Client: Sendable {
+        var session: (any ClientSession)?
+        var entitlements: Set<String>
+        var progress: BuildProgress
+        /// Other sessions of this node's clients, whose directories the build's graphs may read.
+        var findSession: BuildRequest.SessionFinder = { _ in nil }
+        /// Caches outside the cluster that the build reads.
+        var imports: [CacheImports] = []
+        /// What its client may still look into.
+        var failures = FailureTrees()
+        /// Where its steps ran before, so that others run them now.
+        var firstRuns = StepPlaces()
+        /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
+        var resetMounts: Set<String> = []
+        var terms = BuildTerms()
+        /// Names it in the log and in its trace.
+        var scope = BuildScope.current
+        var traits = ClientTraits()
+        /// Tells steps that the build has moved to another home.
+        var link: AskerLink?
+        /// Lets the results that are made here outlive this node.
+        var copies: HomeCopies?
+        /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
+        var generation: Int64 = 0
+        /// Whether it has steps that ignore the cache.
+        var refreshes = false
+        /// The nodes that crashed while they ran its steps.
+        var crashes = StepCrashes()
+        /// The nodes on which its steps were placed.
+        var executors: Set<PeerID> = []
+    }
+}

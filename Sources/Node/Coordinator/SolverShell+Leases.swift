@@ -1,0 +1,69 @@
+internal import ClusterModel
+internal import Execution
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import Tasks
+internal import Telemetry
+
+/// Leases on the layers that other nodes keep for this node's builds.
+///
+/// A lookup or a step leases its result to the build that asked. The coordinator renews the results that are still needed under
+/// its own name, because builds share them.
+extension SolverShell {
+    /// The longest time that the end of a build waits for holders; the leases at a slower holder end a little later.
+    private static let releaseTimeout = Duration.seconds(1)
+
+    private var leaseOwner: String { "coordinator \(dialer.selfID)" }
+
+    /// The layers that running builds still need, by the peer that holds them.
+    private var neededLayers: [PeerID: Set<Digest>] {
+        var layers: [PeerID: Set<Digest>] = [:]
+        for result in solver.awaitedResults {
+            let chains = result.outputs.flatMap { $0?.layers.map(\.id) ?? [] }
+            for holder in result.holders where holder != dialer.selfID { layers[holder, default: []].formUnion(chains) }
+        }
+        for client in clients.values {
+            for (holder, trees) in client.failures.awaited(from: dialer.selfID) {
+                layers[holder, default: []].formUnion(trees)
+            }
+        }
+        return layers
+    }
+
+    func renewLeases() async {
+        // Computed for each holder, so that a build that ends meanwhile gets no new leases.
+        for holder in neededLayers.keys.sorted() {
+            await leases.renew(neededLayers[holder]?.sorted() ?? [], at: [holder], owner: leaseOwner)
+        }
+    }
+
+    /// The peers at which a running build may have leases; nil if it continues at another coordinator and keeps them.
+    func leaseHolders(of build: BuildID) -> Set<PeerID>? {
+        guard let client = clients[build], client.link?.isLost != true else { return nil }
+        let holders = solver.outcomes(for: build).values.flatMap { $0.result?.holders ?? [] }
+        return client.executors.union(holders).subtracting([dialer.selfID])
+    }
+
+    /// Releases the leases of a build that has ended, and the coordinator's leases on what no other build needs.
+    func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
+        let buildOwner = BuildScope(build: build, spans: nil).build
+        _ = records.lease(layers: [], releasing: [buildOwner])
+        guard !holders.isEmpty else { return }
+        let (needed, done) = (neededLayers, Promise<Void>())
+        // A job, because the task of a cancelled build can make no calls.
+        jobs.start { [leases, owner = leaseOwner] in
+            await withTaskGroup(of: Void.self) { group in
+                for holder in holders {
+                    group.addTask {
+                        await leases.renew(
+                            needed[holder]?.sorted() ?? [], at: [holder], owner: owner, releasing: [buildOwner, owner])
+                    }
+                }
+            }
+            done.fulfil(())
+        }
+        _ = try? await withTimeLimit(Self.releaseTimeout) { try await done.value }
+    }
+}

@@ -1,0 +1,73 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Execution
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Provenance
+internal import Solver
+
+extension SolverShell {
+    /// Has the dispatcher run a vertex for all builds that want it, and gives the outcome to the solver.
+    func run(_ assignment: Assignment) async {
+        let id = assignment.vertex
+        guard let vertex = solver.vertex(id), let (build, client) = owners(of: id).first else { return }
+        var work = Dispatcher.Work(
+            assignment: assignment, vertex: await sources.pinned(vertex, key: assignment.key, session: client.session),
+            asker: Self.name(of: id), build: build,
+            session: session(of: id), entitlements: client.entitlements, feed: feed(of: id),
+            segment: assignment.rest.compactMap { solver.vertex($0)?.name },
+            prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
+        work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
+        work.buildLabels = owners(of: id).map(\.1.terms.labels)
+        work.crashes = owners(of: id).map(\.1.crashes)
+        if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
+            guard !Task.isCancelled else { return }
+            return handle(.failed(id, failure))
+        }
+        work.outlook = solver.outlook(of: id)
+        work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
+        work.timed = { await self.handle(.timed(id, seconds: $0)) }
+        work.alternatives = offers[id]?.candidates ?? []
+        work.isDebuggable = owners(of: id).contains { $0.1.failures.isOpen }
+        if case .exec(let exec) = vertex.operation.op { work.avoided = client.firstRuns.nodes(of: exec.meta.args) }
+        let refreshes = vertex.metadata.ignoreCache
+        let known = records.invalidations.table[assignment.key]
+        // Only a revocation can be newer than the build and still apply to its own results.
+        let floor = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
+        work.generation = max(floor, refreshes ? client.generation : 0)
+        let outcome: Dispatcher.Outcome =
+            if let record = await prepareForMoves(&work, client) {
+                .finished(record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
+            } else {
+                await dispatcher.run(work) { node in await self.placed(id, on: node) }
+            }
+        if refreshes, case .finished(let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
+            await records.invalidations.publish([refresh])
+        }
+        guard !Task.isCancelled else { return }
+        switch outcome {
+        case .finished(let result, let outcome):
+            handle(.finished(id, result, outcome))
+            // A revocation may have overtaken the result on its way here.
+            if let entry = records.invalidations.table[assignment.key], entry.holder == nil { invalidated([entry]) }
+        case .failed(var failure):
+            failure.inputs = assignment.inputs
+            handle(.failed(id, failure))
+        case .lost(let node):
+            logger.warning(
+                "a step lost its node and moves to another",
+                metadata: ["step": "\(vertex.name)", "node": "\(dialer.name(of: node))"])
+            handle(.lost(id, on: node))
+        case .refused(let refusal):
+            logger.warning(
+                "a node could not run a step; another one is tried",
+                metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
+            handle(.refused(id, refusal))
+        case .unplaceable(let reason): handle(.unplaceable(id, reason: reason))
+        case .inputLost(let index): handle(.inputLost(id, input: index))
+        }
+    }
+}

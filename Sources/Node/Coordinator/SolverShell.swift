@@ -1,0 +1,358 @@
+package import CacheMap
+package import ClusterModel
+internal import Execution
+internal import LLB
+internal import Logging
+package import OCI
+internal import Cluster
+package import Interfaces
+internal import Provenance
+internal import Snapshots
+internal import Solver
+internal import Telemetry
+
+/// Drives the solver of a home node: carries its effects out and tells it what came of them.
+package actor SolverShell {
+    private(set) var solver = Solver()
+    private(set) var clients: [BuildID: Client] = [:]
+    /// What the vertices of live builds have shown, as far as they have shown anything.
+    private var feeds: [VertexID: VertexFeed] = [:]
+    /// Results of live vertices that were weighed against a run.
+    private(set) var offers: [VertexID: OutsideOffer] = [:]
+    private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
+
+    let records: RecordIndex
+    let sources: SourceIdentification
+    private let contents: ContentDigests
+    let dispatcher: Dispatcher
+    let jobs: Jobs
+    let dialer: any PeerDialer
+    let leases: LeaseRenewal
+    let logger: Logger
+    private var isKeepingResults = false
+
+    init(
+        records: RecordIndex, sources: SourceIdentification, contents: ContentDigests, dispatcher: Dispatcher,
+        jobs: Jobs,
+        dialer: any PeerDialer, leases: LeaseRenewal, logger: Logger
+    ) {
+        self.records = records
+        self.sources = sources
+        self.contents = contents
+        self.dispatcher = dispatcher
+        self.jobs = jobs
+        self.dialer = dialer
+        self.leases = leases
+        self.logger = logger
+    }
+
+    /// Vertices and builds that are held now; both 0 when no build runs.
+    var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
+
+    func begin(_ build: BuildID, _ client: Client) {
+        clients[build] = client
+        clients[build]?.generation = records.invalidations.nextGeneration()
+        for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
+        guard !isKeepingResults else { return }
+        isKeepingResults = true
+        jobs.start { await self.keepResults() }
+    }
+
+    /// The build reads further caches from now on.
+    func add(_ imports: CacheImports, to build: BuildID) {
+        guard clients[build] != nil else { return imports.close() }
+        clients[build]?.imports.append(imports)
+        jobs.start(for: clients[build]?.scope) { await imports.read() }
+    }
+
+    /// Layers of this node that its builds still come for.
+    ///
+    /// Asked when something is collected, so that nothing stays for a build that is over.
+    package var awaitedHere: Set<Digest> {
+        let results = solver.awaitedResults.filter { $0.holders.contains(dialer.selfID) }
+        return Set(results.flatMap(\.outputs).flatMap { $0?.layers.map(\.id) ?? [] })
+    }
+
+    /// While there are builds, what they still come for stays with the peers that have it: a result may wait for another
+    /// branch longer than a lease lasts.
+    private func keepResults() async {
+        while !clients.isEmpty, (try? await Task.sleep(for: leases.period)) != nil {
+            await renewLeases()
+        }
+        isKeepingResults = false
+    }
+
+    /// The build is over: what only it wanted is stopped, and its leases are released.
+    ///
+    /// If it has refreshed results, all live nodes know that when this returns.
+    func end(_ build: BuildID) async {
+        let hasRefreshed = clients[build]?.refreshes == true
+        let holders = leaseHolders(of: build)
+        clients[build]?.crashes.close()
+        apply(solver.handle(.released(build: build)))
+        if let client = clients.removeValue(forKey: build) {
+            for feed in feeds.values { feed.leave(client.progress) }
+            for imports in client.imports { imports.close() }
+        }
+        feeds = feeds.filter { solver.vertex($0.key) != nil }
+        offers = offers.filter { solver.vertex($0.key) != nil }
+        for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
+            for continuation in continuations { continuation.resume(throwing: CancellationError()) }
+        }
+        if hasRefreshed { await records.invalidations.flush() }
+        if let holders { await releaseLeases(of: build, at: holders) }
+    }
+
+    /// The tree of an edge, once it exists somewhere.
+    func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
+        guard let client = clients[build] else { throw CancellationError() }
+        let uncached = graph.vertices.filter(\.metadata.ignoreCache)
+        clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
+        if !uncached.isEmpty { clients[build]?.refreshes = true }
+        client.progress.announce(graph)
+        try await sources.admit(graph, session: client.session, progress: client.progress)
+        let (seconds, unknown) = await dispatcher.placer.expected(of: graph)
+        guard clients[build] != nil else { throw CancellationError() }
+        return try await withCheckedThrowingContinuation { continuation in
+            waiting[build, default: [:]][edge, default: []].append(continuation)
+            apply(
+                solver.handle(
+                    .requested(build: build, session: client.session?.id ?? build, graph: graph, edges: [edge])))
+            handle(.expected(build: build, seconds))
+            guard !unknown.isEmpty else { return }
+            jobs.start { [dispatcher] in
+                guard await dispatcher.times.learn(unknown) else { return }
+                await self.handle(.expected(build: build, dispatcher.placer.expected(of: graph).seconds))
+            }
+        }
+    }
+
+    /// All layers of an edge have come here, for an export: this node holds the result from now on, and says so.
+    ///
+    /// The loss of the node that made it then costs nothing.
+    func adopt(_ edge: Edge, for build: BuildID, name: String) async {
+        guard let known = solver.settled(edge.vertex, for: build), known.isWhole else { return }
+        let (record, key) = (known.record, known.record.canonicalKey)
+        guard records.local(key) == nil, record.result.outputs.allSatisfy({ $0.map(records.holds) ?? true }) else {
+            return
+        }
+        do {
+            try await records.add(record, key: key, aliases: known.aliases, cost: 0, name: name)
+        } catch {
+            logger.warning("cannot record a result", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// What each vertex of a build came to, as long as the build is not over.
+    func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
+        solver.outcomes(for: build)
+    }
+
+    /// The result that this node has recorded under a key; nil when it has none.
+    nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
+
+    /// The clients behind what another node runs for this one: `asker` is a vertex that was given away, or a build.
+    ///
+    /// Nil when none of them is left.
+    package func session(of asker: String) -> (any StepSession)? {
+        guard let id = Self.vertex(named: asker) else { return clients[asker]?.session }
+        return session(of: id)
+    }
+
+    /// The clients that wait for a vertex, as one; nil when there is none.
+    func session(of id: VertexID) -> SharedSession? {
+        guard !sessions(of: id).isEmpty else { return nil }
+        return SharedSession { [weak self] in await self?.sessions(of: id) ?? [] }
+    }
+
+    /// Who came first is first: a graph that came with another build's result belongs to that one.
+    private func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
+
+    /// Seeks anew, or makes anew, what builds still want of a peer that has crashed or, with `hasLeft`, was stopped.
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
+        for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
+        apply(solver.handle(.nodeLost(peer)))
+    }
+
+    /// Applies new invalidations to the running builds.
+    package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
+
+    /// Nobody gives the layers of a result: it is sought again, and made anew if need be, when it is asked for.
+    func resultLost(_ edge: Edge, for build: BuildID) { apply(solver.handle(.resultLost(build: build, edge))) }
+
+    func handle(_ event: SolverEvent) { apply(solver.handle(event)) }
+
+    /// The builds that have the vertex, in the order in which they came.
+    func owners(of id: VertexID) -> [(BuildID, Client)] {
+        solver.builds(of: id).compactMap { build in clients[build].map { (build, $0) } }
+    }
+
+    /// What a vertex shows, to the builds that have it.
+    func feed(of id: VertexID) -> VertexFeed {
+        if let feed = feeds[id] { return feed }
+        let feed = VertexFeed(digest: id.digest, name: solver.vertex(id)?.name ?? "")
+        for (_, client) in owners(of: id) { feed.join(client.progress) }
+        feeds[id] = feed
+        return feed
+    }
+
+    private func apply(_ effects: [SolverEffect]) {
+        for effect in effects { apply(effect) }
+    }
+
+    private func apply(_ effect: SolverEffect) {
+        switch effect {
+        case .keySource(let id): start(id) { await $0.keySource(id) }
+        case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
+        case .weighed(let id, let offer):
+            offers[id] = offer
+            feed(of: id).changeReport { $0.candidates = offer.candidates }
+        case .fellBack(let id, let failure):
+            for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
+        case .load(let id, let key): start(id) { await $0.load(id, key) }
+        case .digestContent(let id, let input, let tree, let selections):
+            start(id) { await $0.digest(id, input, tree, selections) }
+        case .run(let assignment): start(assignment.vertex) { await $0.run(assignment) }
+        case .limit(let id, let seconds):
+            jobs.start {
+                guard (try? await Task.sleep(for: .seconds(seconds))) != nil else { return }
+                await self.handle(.overdue(id))
+            }
+        case .cancel(let id): jobs.cancel(Self.name(of: id))
+        case .alias(let alias, let record):
+            guard record.result.holders.contains(dialer.selfID) else { break }
+            jobs.start(for: .current) { [records, logger] in
+                do {
+                    try await records.add(alias: alias, reads: record.reads, to: record.canonicalKey)
+                } catch {
+                    logger.error("an alias of a record cannot be stored", metadata: ["error": "\(error)"])
+                }
+            }
+        case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
+        case .joined(let id, let build):
+            if let client = clients[build] { feeds[id]?.join(client.progress) }
+        case .follows(let id, let twin): feed(of: twin).relay(to: feed(of: id))
+        case .vertexFailed(let id, let failure): feed(of: id).complete(isCached: false, error: failure.message)
+        case .fulfilled(let build, let edge, let tree):
+            for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
+        case .buildFailed(let build, let id, let failure):
+            let error = SolveFailure(vertex: id.digest, failure: failure)
+            for continuations in waiting.removeValue(forKey: build)?.values.map({ $0 }) ?? [] {
+                for continuation in continuations { continuation.resume(throwing: error) }
+            }
+        }
+    }
+
+    static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
+
+    private static func vertex(named name: String) -> VertexID? {
+        guard let end = name.firstIndex(of: "/"), let digest = Digest(String(name[..<end])) else { return nil }
+        return VertexID(digest: digest, salt: String(name[name.index(after: end)...]))
+    }
+
+    private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
+        jobs.start(Self.name(of: id), for: owners(of: id).first?.1.scope) { await work(self) }
+    }
+
+    private func completed(_ id: VertexID, _ outcome: VertexOutcome, _ ancestors: [VertexID]) {
+        announce(id)
+        for ancestor in ancestors { feed(of: ancestor).complete(isCached: true) }
+        let feed = feed(of: id)
+        let isCached = if case .cached = outcome { true } else { false }
+        feed.complete(isCached: isCached)
+        // A source that came with its result never went through placement.
+        let isLoaded = solver.vertex(id)?.isReadAtHome == true
+        if case .executed = outcome, !isLoaded { countSharing(of: id) }
+        feed.changeReport { report in
+            switch outcome {
+            case .executed(let node):
+                report.outcome = isLoaded ? .loaded : .executed
+                report.node = dialer.name(of: node)
+            case .merged(let node):
+                report.outcome = .merged
+                report.node = dialer.name(of: node)
+            case .cached(let node):
+                report.outcome = node == dialer.selfID ? .cachedLocal : .cachedPeer
+                report.node = dialer.name(of: node)
+            }
+        }
+    }
+
+    // MARK: What may come early
+
+    func sideReadings(of rest: ArraySlice<VertexID>) -> [TreeReading] {
+        rest.flatMap { solver.sideReadings(of: $0) }.map { TreeReading(tree: $0.input, selections: $0.selections) }
+    }
+
+    /// A result has come to be: nodes that run what its readers grow from may fetch it.
+    private func announce(_ id: VertexID) {
+        for (node, reading) in solver.awaitedReadings(of: id) {
+            let reading = TreeReading(tree: reading.input, selections: reading.selections)
+            jobs.start { [dispatcher] in await dispatcher.prefetch(reading, at: node) }
+        }
+    }
+
+    // MARK: Work
+
+    private func keySource(_ id: VertexID) async {
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        let feed = feed(of: id)
+        feed.begin()
+        let span = beginSpan("cache request: ", of: id)
+        defer { span?.end() }
+        let held = HeldLayers(contents.snapshots)
+        defer { held.release() }
+        do {
+            let reader = SourceReader(
+                owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
+                sessions: sessions(of: id), held: held)
+            let identity = try await HomeDiskFull.explaining("its sources", at: contents.snapshots.root) {
+                try await sources.identify(vertex, for: reader) {
+                    feed.status(id: $0, name: $1, current: $2, total: $3, done: $4)
+                }
+            }
+            handle(.sourceKeyed(id, identity.key, result: identity.result))
+        } catch {
+            // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
+            guard !Task.isCancelled else { return }
+            handle(.failed(id, VertexFailure("\(error)")))
+        }
+    }
+
+    /// The session that has what a source reads of its client: the one that it names, whichever build asks.
+    private func owner(of vertex: Vertex, id: VertexID, _ client: Client) async throws -> (any ClientSession)? {
+        guard case .source(let source) = vertex.operation.op, let named = SourceSession(of: source) else {
+            return client.session
+        }
+        if let session = sessions(of: id).first(where: { $0.id == named.id }) { return session }
+        guard let session = try await client.findSession(named.id) else {
+            throw SourceSessionMissing(source: source.identifier, session: named.id)
+        }
+        return session
+    }
+
+    private func digest(
+        _ id: VertexID, _ input: Int, _ tree: Assignment.Input, _ selections: [ContentSelection]
+    ) async {
+        do {
+            let digest = try await contents.digest(tree, selections)
+            handle(.contentDigested(id, input: input, digest))
+        } catch is LayersUnavailable {
+            // Whoever held the tree is gone: it has to be made again before it can be digested.
+            handle(.inputLost(id, input: input))
+        } catch {
+            guard !Task.isCancelled else { return }
+            let text =
+                "failed to compute cache key: failed to calculate checksum of ref \(tree.chain.id.hex.prefix(12)): \(error)"
+            var failure = VertexFailure(text)
+            failure.unreadInput = input
+            failure.inputs = [tree]
+            handle(.failed(id, failure))
+        }
+    }
+
+    func placed(_ id: VertexID, on node: PeerID) {
+        for build in solver.builds(of: id) { clients[build]?.executors.insert(node) }
+        handle(.placed(id, on: node))
+    }
+}

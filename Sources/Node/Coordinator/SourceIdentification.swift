@@ -1,0 +1,216 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Execution
+internal import Foundation
+internal import GitSource
+internal import Images
+internal import LLB
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import CacheRecords
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+
+/// Identifies sources at the home node, which has the client: what they are now, as a cache key.
+///
+/// Directories, layouts and downloads come with their tree; images are named by digest and pulled where they are needed.
+struct SourceIdentification: Sendable {
+    struct Identity: Sendable {
+        var key: CacheKey
+        var result: VertexResult?
+    }
+
+    let images: ImageSource
+    let layouts: OCILayoutSource
+    let downloads: HTTPSource
+    let repositories: GitSource
+    let local: LocalSources
+    let contents: ContentDigests
+    let dialer: any PeerDialer
+    let records: RecordIndex
+    let disk: DiskKeeper
+    /// Times that a tree may be collected when it has just been found.
+    private static let findingsMax = 3
+
+    func identify(
+        _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+    ) async throws -> Identity {
+        guard case .source(let source) = vertex.operation.op else {
+            throw VertexFailure("invalid LLB: op \(vertex.digest) is no source")
+        }
+        let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
+        let scheme = parts.first.map(String.init) ?? ""
+        let name = parts.count > 1 ? String(parts[1]) : ""
+        switch scheme {
+        case "docker-image": return try await image(name, source, vertex, reader.owner)
+        case "local": return try await directory(name, source, reader, progress)
+        case "oci-layout": return try await layout(name, source, vertex, reader, progress)
+        case "http", "https": return try await download(source, reader, progress)
+        case "git": return try await repository(source, reader, progress)
+        case "docker-image+blob", "oci-layout+blob": return try await blob(source, reader, progress)
+        default:
+            throw VertexFailure(
+                "source \"\(source.identifier)\" is of a kind that this node cannot read; "
+                    + "use docker-image, oci-layout, local, git, http or https")
+        }
+    }
+
+    private func image(
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ session: (any StepSession)?
+    ) async throws -> Identity {
+        let reference = try Reference(parsing: name)
+        let platform = vertex.platform ?? .host
+        let limit = source.attrs["image.layerlimit"] ?? ""
+        let digest = try await images.digest(of: reference, credentials: SessionCredentials(session))
+        // Here, where the image still has the name that the build gave it.
+        try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
+        let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
+        return Identity(key: CacheKeyAlgebra.sourceKey(kind: "image", identity: identity))
+    }
+
+    private func directory(
+        _ name: String, _ source: Pb_SourceOp, _ reader: SourceReader,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> Identity {
+        guard let session = reader.owner else {
+            throw VertexFailure("no local sources enabled: the build has no client session")
+        }
+        let attributes = source.attrs
+        var request = DirectoryRequest(
+            name: SourceSession(of: source)?.name(of: name) ?? name,
+            includePatterns: try Self.list(attributes["local.includepattern"]),
+            excludePatterns: try Self.list(attributes["local.excludepatterns"]),
+            followPaths: try Self.list(attributes["local.followpaths"]),
+            comparison: attributes["local.differ"] == "none" ? .none : .metadata)
+        request.wholePatterns = try Self.wholePatterns(attributes)
+        let label = "transferring \(name):"
+        let received = Mutex<Int64>(0)
+        let hint = attributes["local.sharedkeyhint"] ?? name
+        let chain = try await kept(for: reader, progress) { [request] in
+            try await local.tree(request, hint: hint, session: session, waits: progress) { bytes in
+                received.withLock { $0 = bytes }
+                progress(label, "transferring", bytes, 0, false)
+            }
+        }
+        // The last word has the sum: who reads slowly may not get those before it.
+        progress(label, "transferring", received.withLock { $0 }, 0, true)
+        records.noteUse(of: chain, .localSource, "local source for \(name)")
+        return try contentIdentity(of: chain, kind: "local")
+    }
+
+    /// A tree that stays here until the solver knows of it; there is room for it first.
+    ///
+    /// One that was here already may be collected at the very moment when it is found, or have a damaged manifest: then it
+    /// is made once more.
+    func kept(
+        for reader: SourceReader, _ progress: @escaping OperationContext.Progress,
+        _ make: () async throws -> LayerChain
+    ) async throws -> LayerChain {
+        await disk.makeRoom()
+        for _ in 0..<Self.findingsMax {
+            let chain = try await disk.makingRoom(progress, for: make)
+            guard reader.held.hold(chain.layers.map(\.id)) else { continue }
+            do {
+                _ = try await contents.integrity.checking {
+                    try chain.layers.map { try contents.snapshots.manifest(of: $0.id) }
+                }
+                return chain
+            } catch is DamagedData { continue }
+        }
+        throw VertexFailure(
+            "what was read of the source was removed from this node \(Self.findingsMax) times; try again")
+    }
+
+    /// What of a directory is wanted when the rest is only to be listed; nil when everything is.
+    private static func wholePatterns(_ attributes: [String: String]) throws -> [String]? {
+        switch attributes["local.metadatatransfer"] {
+        case nil, "0", "f", "F", "false", "FALSE", "False": return nil
+        case "1", "t", "T", "true", "TRUE", "True": return try list(attributes["local.metadatatransferexclude"])
+        case .some(let text):
+            throw VertexFailure("invalid source attribute local.metadatatransfer=\(text): use true or false")
+        }
+    }
+
+    /// A tree that is here, keyed by its content, and by the time of its files if there is one.
+    func contentIdentity(of chain: LayerChain, kind: String, time: Int64? = nil) throws -> Identity {
+        let digest = try contents.digest(chain, [ContentSelection(path: "/")])
+        let identity = [digest.description] + (time.map { [String($0)] } ?? [])
+        return Identity(
+            key: CacheKeyAlgebra.sourceKey(kind: kind, identity: identity),
+            result: VertexResult(outputs: [chain], holders: [dialer.selfID]))
+    }
+
+    private func layout(
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceReader,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> Identity {
+        guard let session = reader.owner, let digest = Reference.layoutDigest(name) else {
+            throw VertexFailure("oci-layout://\(name) needs a client session and a digest after @")
+        }
+        let platform = vertex.platform ?? .host
+        let store = source.attrs["oci.store"] ?? ""
+        let blobs = SessionBlobs(session.contentStore("oci:" + store), name: "oci-layout://" + name)
+        // Whoever does not have the image gets no copy of it from here.
+        try await layouts.prove(digest, in: blobs)
+        let key = CacheKeyAlgebra.sourceKey(
+            kind: "oci-layout",
+            identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
+        if let record = records.local(key) {
+            for case let chain? in record.result.outputs {
+                await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+            }
+            return Identity(key: key, result: record.result)
+        }
+        let attributes = try ImageAttributes(attributes: source.attrs)
+        let chain = try await kept(for: reader, progress) {
+            try await layouts.fetch(digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
+        }
+        await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
+        let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
+        try await records.add(
+            FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)
+        return Identity(key: key, result: result)
+    }
+
+    private func download(
+        _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
+    ) async throws -> Identity {
+        let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
+        let file = try await downloads.resolve(
+            source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
+            context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
+            sessions: reader.sessions)
+        let chain = try await kept(for: reader, progress) { try await downloads.tree(of: file) }
+        records.noteUse(of: chain, .regular, "http url \(source.identifier)")
+        // The time is no content: a copy of the same bytes hits in spite of it, what takes the whole tree does not.
+        return try contentIdentity(of: chain, kind: "http", time: file.modified)
+    }
+
+    private static func list(_ json: String?) throws -> [String] {
+        guard let json else { return [] }
+        return try JSONDecoder().decode([String].self, from: Data(json.utf8))
+    }
+}
+
+extension Vertex {
+    /// Whether the op is a source that only the home node can read; it ends with its identification.
+    var isReadAtHome: Bool {
+        guard case .source(let source) = operation.op else { return false }
+        return !["docker-image://", "git://"].contains { source.identifier.hasPrefix($0) }
+    }
+
+    /// The platform that the op asks for; nil when it asks for none.
+    var platform: Platform? {
+        guard operation.hasPlatform, !operation.platform.architecture.isEmpty else { return nil }
+        return Platform(operation.platform)
+    }
+}
+
+extension Reference {
+    /// The digest in `NAME[:tag]@sha256:…`; a layout's name need not be a registry's.
+    static func layoutDigest(_ text: String) -> Digest? {
+        text.split(separator: "@", maxSplits: 1).last.flatMap { Digest(String($0)) }
+    }
+}

@@ -1,0 +1,76 @@
+internal import GitSource
+internal import Images
+internal import LLB
+internal import OCI
+internal import Interfaces
+
+/// What frontends and clients ask of sources without building them: digest and config of an image, commit of a ref.
+struct SourceMetadata: Sendable {
+    let images: ImageSource
+    let layouts: OCILayoutSource
+    let downloads: HTTPSource
+    let repositories: GitSource
+
+    func resolve(
+        _ source: Pb_SourceOp, platform: Platform, resolveMode: String, needsConfig: Bool,
+        session: (any ClientSession)?,
+        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+    ) async throws -> ResolvedSource {
+        let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
+        let name = parts.count > 1 ? String(parts[1]) : ""
+        switch parts.first {
+        case "docker-image":
+            let reference = try Reference(parsing: name)
+            let mode = resolveMode.isEmpty ? source.attrs["image.resolvemode"] : resolveMode
+            let image = try await images.resolve(
+                reference, platform: platform, mode: ImageResolveMode(attribute: mode),
+                credentials: SessionCredentials(session), progress: progress)
+            var resolved = ResolvedSource(source: source, digest: image.digest, config: image.config)
+            resolved.warning = image.warning
+            return resolved
+        case "oci-layout":
+            guard let session, let digest = Reference.layoutDigest(name) else {
+                throw BuildError("\(source.identifier): needs a client session and a digest after @")
+            }
+            let store = session.contentStore("oci:" + (source.attrs["oci.store"] ?? ""))
+            let blobs = SessionBlobs(store, name: source.identifier)
+            try await layouts.prove(digest, in: blobs)
+            let image = try await layouts.resolve(digest, platform: platform, in: blobs)
+            return ResolvedSource(source: source, digest: image.digest, config: image.config)
+        case "http", "https":
+            let file = try await downloads.preview(
+                source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
+                context: OperationContext(session: session, progress: progress))
+            var resolved = ResolvedSource(source: source, digest: file.digest, config: [])
+            resolved.filename = file.filename
+            resolved.modified = file.modified
+            return resolved
+        case "git":
+            return try await repository(source, needsObjects: needsConfig, session, progress)
+        default: return ResolvedSource(source: source, digest: nil, config: [])
+        }
+    }
+
+    private func repository(
+        _ source: Pb_SourceOp, needsObjects: Bool, _ session: (any ClientSession)?,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> ResolvedSource {
+        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
+        let context = OperationContext(session: session, progress: progress)
+        if let bundle = request.bundle {
+            _ = try await BlobReception(images: images, layouts: layouts).receive(
+                bundle.identifier, store: source.attrs["oci.store"] ?? "", session, progress)
+        }
+        let revision = try await repositories.resolve(request, context: context)
+        var commit = ResolvedSource.Commit(ref: revision.ref, object: revision.object, commit: revision.commit)
+        var resolved = ResolvedSource(source: source, digest: nil, config: [])
+        if needsObjects {
+            let objects = try await repositories.objects(of: revision, request, context: context)
+            commit.commitObject = objects.commit.bytes
+            commit.tagObject = objects.tag?.bytes ?? []
+            resolved.modified = objects.commit.committed
+        }
+        resolved.commit = commit
+        return resolved
+    }
+}

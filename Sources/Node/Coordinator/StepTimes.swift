@@ -1,0 +1,58 @@
+package import ClusterModel
+internal import Gossip
+internal import LLB
+internal import OCI
+internal import Cluster
+internal import Solver
+internal import SwiftProtobuf
+
+/// Shares the run times of steps with the nodes that keep them: carries out what `TimeKeepers` decides.
+package actor StepTimes {
+    private let placer: Placer
+    private let dialer: any PeerDialer
+    private let jobs: Jobs
+    private var keepers = TimeKeepers()
+
+    init(placer: Placer, dialer: any PeerDialer, jobs: Jobs) {
+        self.placer = placer
+        self.dialer = dialer
+        self.jobs = jobs
+    }
+
+    /// A step of this home has run: its keeper hears of that later, or never.
+    nonisolated func tell(_ name: String, seconds: Double) {
+        jobs.start { [dialer] in
+            let (name, members) = (RunTimeEstimates.coarse(name), dialer.livePeers.map(\.id) + [dialer.selfID])
+            guard let keeper = TimeKeepers.keeper(of: name, among: members), keeper != dialer.selfID else { return }
+            _ = try? await PeerCalls(dialer: dialer).times(observed: [name: seconds], wanted: [], at: keeper)
+        }
+    }
+
+    /// Learns the times of these coarse names from their keepers; false when none of them knows one, or answers in time.
+    func learn(_ names: [String]) async -> Bool {
+        let calls = PeerCalls(dialer: dialer)
+        let questions = keepers.questions(for: names, home: dialer.selfID, peers: dialer.livePeers.map(\.id))
+        return await withTaskGroup(of: Bool.self) { [placer] group in
+            for (keeper, names) in questions {
+                group.addTask {
+                    let known = (try? await calls.times(observed: [:], wanted: names, at: keeper)) ?? [:]
+                    for name in names { if let seconds = known[name] { await placer.ran(name, seconds: seconds) } }
+                    return !known.isEmpty
+                }
+            }
+            return await group.reduce(false) { $0 || $1 }
+        }
+    }
+
+    /// Serves "times".
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_TimesRequest.self)
+        let count = request.observed.count + request.wanted.count
+        guard count <= TimeKeepers.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
+        for (name, seconds) in request.observed { await placer.ran(name, seconds: seconds) }
+        var answer = Peerbuild_Peer_V1_TimesResponse()
+        answer.known = await placer.known(request.wanted)
+        try await stream.send(answer)
+        await stream.finish()
+    }
+}

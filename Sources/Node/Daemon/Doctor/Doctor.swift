@@ -1,0 +1,148 @@
+internal import ClusterModel
+internal import Execution
+internal import Foundation
+internal import Gossip
+internal import Cluster
+internal import Interfaces
+internal import Synchronization
+internal import Tasks
+internal import Wire
+internal import Worker
+
+/// Runs the checks of `peerbuild doctor` on one node, for its own clients and for peers.
+///
+/// Peers exchange JSON on the `doctor` service. The checks of connections are in `Doctor+Connections.swift`.
+final class Doctor: Sendable {
+    /// What a peer asks for.
+    struct Request: Codable {
+        /// Whether to run all checks of the node; otherwise it answers at once.
+        var runsChecks = false
+        /// Identifies the UDP probes that the requester has sent.
+        var probe: UInt8?
+    }
+
+    struct Response: Codable {
+        var findings: [Finding] = []
+        /// Bytes of the largest of those probes that has arrived; 0 if none has.
+        var probeBytes = 0
+        /// The node's wall clock, in seconds since 1970.
+        var time: Double
+    }
+
+    /// For all checks of one node; each of them has a shorter timeout.
+    private static let checksTimeout = Duration.seconds(40)
+    static let requestTimeout = Duration.seconds(5)
+    private static let nodesAtOnce = 64
+
+    let settings: NodeParameters
+    let peers: PeerParts
+    private let executing: ExecutionParts
+    private let steps: StepExecutor
+    /// The latest UDP probes of each member.
+    let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
+    let nextProbe = Atomic<UInt8>(0)
+
+    init(_ settings: NodeParameters, peers: PeerParts, executing: ExecutionParts, steps: StepExecutor) {
+        (self.settings, self.peers, self.executing, self.steps) = (settings, peers, executing, steps)
+    }
+
+    /// Runs the checks on all members, then compares their clocks and sends them full-size packets.
+    func diagnoseCluster() async -> [Finding] {
+        let members = peers.cluster.upPeers
+        async let own = diagnoseNode()
+        var findings = await Self.collect(members) { await self.diagnose($0) }
+        findings += await own
+        // Last, because lost packets stall the link that the answers above need.
+        findings += await Self.collect(members) { await self.diagnoseLargePackets(to: $0) }
+        let all = await peers.cluster.allMembers
+        for member in all where member.state == .dead && !all.contains(where: { $0.isUp && $0.name == member.name }) {
+            let remedy = "if it should run: start it, allow TCP and UDP to and from that address, and run doctor there"
+            findings.append(
+                Finding(.warning, .node, "is dead; it was at \(member.address)", remedy: remedy).at(member.name))
+        }
+        return findings
+    }
+
+    /// Checks this machine, and its connections to seeds and other members.
+    func diagnoseNode() async -> [Finding] {
+        async let connections = diagnoseConnections()
+        async let machine = steps.diagnose()
+        let findings = await diagnoseContainers() + machine + settings.checkCertificates() + connections
+        return findings.map { $0.at(settings.name) }
+    }
+
+    /// Starts an empty container, which needs the disk, overlayfs, cgroups and the runtime.
+    private func diagnoseContainers() async -> [Finding] {
+        var findings = [diagnoseDisk()].compactMap(\.self)
+        guard let lack = await executing.fitness.check() else {
+            return findings + [
+                Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
+            ]
+        }
+        let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .controlGroups: .cgroups]
+        var finding = Finding(.error, checks[lack.fault] ?? .runtime, describing: lack.fault.description)
+        finding.message += " (\(lack.reason))"
+        findings.append(finding)
+        return findings
+    }
+
+    private func diagnoseDisk() -> Finding? {
+        guard let disk = DiskKeeper.space(at: settings.root) else { return nil }
+        let message = "\(disk.free / 1_000_000) MB are free"
+        guard disk.free < DiskMark.lowBytes else { return Finding(.ok, .disk, message) }
+        return Finding(
+            .warning, .disk, message + ", so steps go to other nodes",
+            remedy: "free space, run `peerbuild prune`, or move --root to a larger disk")
+    }
+
+    private func diagnose(_ member: Member) async -> [Finding] {
+        do {
+            let findings = try await ask(member, Request(runsChecks: true), within: Self.checksTimeout).findings
+            return (findings + (await diagnoseClock(of: member))).map { $0.at(member.name) }
+        } catch {
+            let remedy = "fix the problems with ports and MTU first, or run `peerbuild doctor` on that machine"
+            return [Finding(.error, .node, "sent no results: \(error)", remedy: remedy).at(member.name)]
+        }
+    }
+
+    /// The findings of all members, in the members' order.
+    static func collect(
+        _ members: [Member], _ check: @escaping @Sendable (Member) async -> [Finding]
+    ) async -> [Finding] {
+        await withTaskGroup(of: (Int, [Finding]).self) { group in
+            var results: [(Int, [Finding])] = []
+            for (index, member) in members.enumerated() {
+                if index >= nodesAtOnce, let result = await group.next() { results.append(result) }
+                group.addTask { (index, await check(member)) }
+            }
+            for await result in group { results.append(result) }
+            return results.sorted { $0.0 < $1.0 }.flatMap(\.1)
+        }
+    }
+
+    // MARK: The peer service
+
+    func ask(_ member: Member, _ request: Request, within timeout: Duration = requestTimeout) async throws -> Response {
+        let late = PeerCallError.timedOut(service: PeerService.doctor.rawValue, member.id)
+        return try await withTimeLimit(timeout, orThrow: late) { [cluster = peers.cluster] in
+            let stream = try await cluster.open(.doctor, to: member.id)
+            return try await withTaskCancellationHandler {
+                defer { stream.reset() }
+                try await stream.send(Array(try JSONEncoder().encode(request)))
+                return try JSONDecoder().decode(Response.self, from: Data(try await stream.receive() ?? []))
+            } onCancel: {
+                stream.reset()
+            }
+        }
+    }
+
+    func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+        let request = try JSONDecoder().decode(Request.self, from: Data(try await stream.receive() ?? []))
+        var response = Response(findings: request.runsChecks ? await diagnoseNode() : [], time: now)
+        if let probe = probes.withLock({ $0[peer] }), probe.id == request.probe { response.probeBytes = probe.bytes }
+        try await stream.send(Array(try JSONEncoder().encode(response)))
+        await stream.finish()
+    }
+
+    var now: Double { settings.wallClock() / .seconds(1) }
+}

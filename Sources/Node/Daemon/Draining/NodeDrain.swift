@@ -1,0 +1,154 @@
+internal import ClusterModel
+internal import Execution
+internal import Coordinator
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import Synchronization
+
+/// Takes a node out of service and back: carries out what `DrainCourse` decides.
+final class NodeDrain: Sendable {
+    typealias Listener = @Sendable (DrainNews) async throws -> Void
+
+    /// Between two looks at the node's work; the end of a pass is seen at once.
+    private static let lookPeriod = Duration.milliseconds(100)
+    /// Between two pieces of news, so that a listener can tell a slow drain from a lost one.
+    private static let newsPeriod = Duration.seconds(1)
+
+    let door = ClientDoor()
+    let work = WorkForPeers()
+    private let name: String
+    /// For drains that name no limit.
+    private let limit: Duration
+    private let stores: NodeStores
+    private let peers: PeerParts
+    private let executing: ExecutionParts
+    private let builds: OwnBuilds
+    private let isStopping = Atomic(false)
+    private let words = Mutex<String?>(nil)
+
+    /// How far the last drain has come, for the live page.
+    var lastWords: String? { words.withLock(\.self) }
+
+    init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: OwnBuilds)
+    {
+        (name, limit) = (settings.name, settings.drainLimit)
+        self.stores = stores
+        self.peers = peers
+        self.executing = executing
+        self.builds = builds
+    }
+
+    /// Keeps new steps from the node, or takes it back into service as a whole, which ends a drain.
+    func setCordoned(_ isCordoned: Bool) async throws(DrainError) {
+        guard isCordoned || !isStopping.load(ordering: .acquiring) else { throw .stopping(name) }
+        if !isCordoned { door.refusal = nil }
+        await peers.cluster.setDraining(isCordoned)
+    }
+
+    /// Drains the node and tells how far that is; the node stays out of service, however the drain ends.
+    ///
+    /// Nothing takes back a drain that is `beforeStop`.
+    ///
+    /// - Throws: `DrainError.uncordoned`, `CancellationError`, and the errors of `tell`.
+    func run(within limit: Duration?, beforeStop: Bool = false, tell: Listener) async throws {
+        if beforeStop { isStopping.store(true, ordering: .releasing) }
+        door.refusal =
+            isStopping.load(ordering: .acquiring)
+            ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
+            : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
+        await peers.cluster.setDraining(true)
+        let giver = CopyGiver(
+            copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
+            dialer: peers.cluster)
+        let limit = limit ?? self.limit
+        words.withLock { $0 = nil }
+        let mounts = MountGiver(executing.mounts)
+        let (sight, isLate) = try await follow(limit, giver, mounts, tell)
+        try await tell(noted(await DrainWords(node: name, sight, giver, mounts).last(after: isLate ? limit : nil)))
+    }
+
+    private func noted(_ news: DrainNews) -> DrainNews {
+        words.withLock { $0 = news.text }
+        return news
+    }
+
+    private enum Wakening { case look, passEnded }
+
+    /// Returns the last sight, and whether the limit has ended the drain.
+    private func follow(
+        _ limit: Duration, _ giver: CopyGiver, _ mounts: MountGiver, _ tell: Listener
+    ) async throws -> (DrainCourse.Sight, isLate: Bool) {
+        try await withThrowingTaskGroup(of: Wakening.self) { group in
+            defer { group.cancelAll() }
+            let began = ContinuousClock.now
+            var course = DrainCourse(limit: limit)
+            var (isCopying, told, wakening) = (false, began, Wakening.look)
+            while true {
+                guard door.refusal != nil else { throw DrainError.uncordoned(name) }
+                let sight = sight(giver, isCopying: isCopying)
+                for order in course.orders(for: sight, after: .now - began) {
+                    switch order {
+                    case .end(let isLate): return (sight, isLate)
+                    case .moveSteps: executing.executor.evictions.evict()
+                    case .handOver: door.sendsBuildsOn = true
+                    case .copy:
+                        isCopying = true
+                        group.addTask {
+                            await giver.pass()
+                            await mounts.pass()
+                            return .passEnded
+                        }
+                    }
+                }
+                if .now - told >= Self.newsPeriod {
+                    told = .now
+                    try await tell(noted(await DrainWords(node: name, sight, giver, mounts).underWay))
+                }
+                if wakening == .look {
+                    group.addTask {
+                        try await Task.sleep(for: Self.lookPeriod)
+                        return .look
+                    }
+                }
+                wakening = try await group.next() ?? .look
+                try Task.checkCancellation()
+                if wakening == .passEnded { isCopying = false }
+            }
+        }
+    }
+
+    private func sight(_ giver: CopyGiver, isCopying: Bool) -> DrainCourse.Sight {
+        var sight = DrainCourse.Sight()
+        sight.builds = max(builds.views.count, door.clientsAtWork(at: .now))
+        // Steps whose home was lost have a slot and no stream.
+        let slots = executing.slots.current
+        sight.steps = max(work.count, slots.running + slots.queued)
+        sight.made = executing.counters.current.verticesExecuted
+        sight.hasTakers = !giver.takers.isEmpty
+        sight.isCopying = isCopying
+        return sight
+    }
+}
+
+/// Why a node was not drained, or not taken back into service.
+enum DrainError: Error, CustomStringConvertible {
+    case stopping(String)
+    case uncordoned(String)
+    case ambiguous(String, ids: [PeerID])
+    case unanswered(String, version: String, cause: String)
+    case refused(String)
+
+    var description: String {
+        switch self {
+        case .stopping(let node): "node \(node) is stopping; it is in service again after its next start"
+        case .uncordoned(let node): "node \(node) was uncordoned before its drain was over"
+        case .ambiguous(let node, let ids):
+            "several members are called \"\(node)\"; name one by its id: \(ids.map { "\($0)" }.joined(separator: ", "))"
+        case .unanswered(let node, let version, let cause):
+            "node \(node), version \(version), has stopped, is out of reach or is too old for the call (\(cause)); "
+                + "see `peerbuild status`, or address it with --addr"
+        case .refused(let reason): reason
+        }
+    }
+}

@@ -1,0 +1,125 @@
+internal import HTTPServing
+internal import Interfaces
+internal import Telemetry
+
+/// Answers `/metrics`.
+///
+/// No label has values that grow with builds, clients or nodes; docs/monitoring.md lists all names.
+struct NodeMetrics: Sendable {
+    private let node: Node
+    private let store: StoreSizes
+    private let certificateExpiry: @Sendable () -> Int?
+
+    init(_ node: Node, certificateExpiry: @escaping @Sendable () -> Int?) {
+        self.node = node
+        self.certificateExpiry = certificateExpiry
+        store = StoreSizes(node)
+    }
+
+    func response() async -> ServedResponse {
+        var text = MetricsText()
+        let sizes = await store.current()
+        let (meters, counters) = (node.meters.current, await node.counters())
+        Self.addBuildKits(meters, to: &text)
+        addLoad(await node.members(), builds: await node.builds().count, meters, to: &text)
+        Self.addCluster(await node.clusterLoad(), to: &text)
+        if let expiry = certificateExpiry() {
+            text.add(
+                "peerbuild_tls_certificate_expiry_timestamp_seconds",
+                "Unix time at which the TLS certificate in use expires.", expiry)
+        }
+        Self.addSavings(meters, counters, to: &text)
+        addDisk(sizes, meters, to: &text)
+        text.add(
+            "peerbuild_trace_dropped_bytes_total", "Bytes of spans that no collector got.",
+            node.spans?.droppedBytes ?? 0)
+        return ServedResponse(type: MetricsText.contentType, body: .bytes(Array(text.text.utf8)))
+    }
+
+    /// With buildkitd's names and labels, so that its dashboards and alerts go on working.
+    private static func addBuildKits(_ meters: Meters.Readings, to text: inout MetricsText) {
+        let builds = "buildkit_builds_total"
+        text.family(builds, "counter", "Builds that this node led to their end.")
+        text.sample(builds, ["status": "success"], "\(meters.succeeded.count)")
+        for (code, count) in meters.failures.sorted(by: { $0.key < $1.key }) {
+            text.sample(builds, ["status": "failure", "error_code": code], "\(count)")
+        }
+        text.add("buildkit_builds_steps_total", "Steps and warnings of ended builds.", by: "kind", meters.steps)
+        text.add(
+            "buildkit_build_duration_seconds", "Time from the request of a build to its end.",
+            [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
+    }
+
+    private func addLoad(_ members: [MemberView], builds: Int, _ meters: Meters.Readings, to text: inout MetricsText) {
+        var states: [String: UInt64] = ["alive": 0, "suspect": 0, "dead": 0, "left": 0]
+        for member in members { states[member.state, default: 0] += 1 }
+        text.add(
+            "peerbuild_members", "Members of the cluster as this node sees them, with itself.", by: "state", states)
+        text.add("peerbuild_builds_running", "Builds that this node leads now.", builds)
+        text.add(
+            "peerbuild_queue_wait_seconds", "Time for which steps waited for a slot of this node.",
+            [([:], meters.queueWaits)])
+        guard let own = members.first(where: \.isSelf) else { return }
+        text.family("peerbuild_node_info", "gauge", "The name and version of this node.")
+        text.sample("peerbuild_node_info", ["node": own.name, "version": own.version], "1")
+        text.add("peerbuild_slots", "Steps that this node runs at once, without spare slots.", own.slots)
+        text.add("peerbuild_steps_running", "Steps that run at this node.", own.running)
+        text.add("peerbuild_steps_queued", "Steps that wait for a slot of this node.", own.queued)
+        text.add(
+            "peerbuild_draining", "1 while this node is cordoned or drains.",
+            own.conditions.contains("draining") ? 1 : 0)
+        text.add("peerbuild_unable", "1 while this node cannot run steps.", own.conditions.contains("unable") ? 1 : 0)
+    }
+
+    private static func addCluster(_ load: ClusterLoad, to text: inout MetricsText) {
+        text.add(
+            "peerbuild_cluster_steps_queued", "Steps in the cluster that wait for a slot or for a node.",
+            by: "platform", load.platforms.mapValues { UInt64($0.queued) })
+        text.add(
+            "peerbuild_cluster_steps_running", "Steps that run in the cluster.", by: "platform",
+            load.platforms.mapValues { UInt64($0.running) })
+        text.add(
+            "peerbuild_cluster_slots", "Slots of the nodes that take new steps.", by: "platform",
+            load.platforms.mapValues { UInt64($0.slots) })
+    }
+
+    private static func addSavings(_ meters: Meters.Readings, _ counters: NodeCounters, to text: inout MetricsText) {
+        text.add("peerbuild_executions_total", "Steps that this node ran to a result.", counters.verticesExecuted)
+        text.add(
+            "peerbuild_executions_saved_total", "Steps of this node's builds that needed no run of their own.",
+            by: "reason", ["cached": meters.savedByCache, "shared": meters.savedBySharing])
+        text.add(
+            "peerbuild_cache_answers_total", "Look-ups of cache keys by the place of the result.", by: "answer",
+            ["local": meters.foundHere, "peer": meters.foundAtPeer, "miss": meters.missed])
+        text.add(
+            "peerbuild_transfer_bytes_total", "Bytes of layers and blobs that moved.", by: "direction",
+            [
+                "from_peers": counters.layerBytesPulled, "to_peers": counters.layerBytesServed,
+                "from_registries": counters.registryBytesPulled,
+            ])
+        text.add(
+            "peerbuild_transfer_saved_bytes_total", "Bytes of pulled layers that did not have to move.", by: "reason",
+            [
+                "deduplicated": counters.layerBytesDeduplicated, "resumed": counters.layerBytesResumed,
+                "not_read": counters.layerBytesLeftOut,
+            ])
+    }
+
+    private func addDisk(_ sizes: [String: UInt64], _ meters: Meters.Readings, to text: inout MetricsText) {
+        text.add("peerbuild_store_bytes", "Bytes that this node keeps between builds.", by: "kind", sizes)
+        if let disk = node.diskSizes {
+            text.add("peerbuild_store_limit_bytes", "Size of the store above which it is collected.", disk.limit)
+            text.add("peerbuild_disk_free_bytes", "Free bytes of the file system of the root directory.", disk.free)
+            text.add("peerbuild_disk_size_bytes", "Size of the file system of the root directory.", disk.total)
+        }
+        text.add("peerbuild_collection_seconds", "Time that collections of the disk took.", [([:], meters.collections)])
+        text.add("peerbuild_collection_freed_bytes_total", "Bytes that collections freed.", meters.collectedBytes)
+        let integrity = node.integrityCounts
+        text.add(
+            "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind", integrity.found)
+        text.add(
+            "peerbuild_corruption_revoked_total", "Cache keys revoked because their steps read corrupt data.",
+            integrity.revoked)
+        text.add("peerbuild_scrub_bytes_total", "Bytes that the background scrub verified.", integrity.scrubbedBytes)
+    }
+}

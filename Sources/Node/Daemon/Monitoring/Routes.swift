@@ -1,0 +1,36 @@
+package import HTTPServing
+internal import Dashboard
+package import Interfaces
+
+/// Says which part of a node answers a path of its HTTP port.
+package struct Routes: Sendable {
+    /// The probes of Kubernetes have no client certificate.
+    ///
+    /// Their answers tell nothing of builds.
+    package static let openPaths: Set<String> = ["/livez", "/readyz"]
+
+    private let node: Node
+    private let metrics: NodeMetrics
+    private let page: PageRoutes
+
+    /// `records` are the builds that the live page shows after their end.
+    ///
+    /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
+    package init(node: Node, records: any RecordedBuilds, certificateExpiry: @escaping @Sendable () -> Int?) {
+        self.node = node
+        metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
+        page = PageRoutes(cluster: node.live.cluster, records: records)
+    }
+
+    /// The response to a request that the server has let in.
+    package func answer(_ request: ServedRequest) async -> ServedResponse {
+        switch request.path {
+        case "/livez": return .text("ok")
+        case "/readyz" where node.door.refusal != nil: return .text("draining", status: 503)
+        case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
+        case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
+        case "/metrics": return await metrics.response()
+        default: return await page.answer(request) ?? .text("this node has nothing at this path", status: 404)
+        }
+    }
+}

@@ -1,0 +1,67 @@
+internal import ClusterModel
+internal import Gossip
+internal import Logging
+internal import Cluster
+internal import Synchronization
+internal import Wire
+internal import Worker
+
+/// Keeps steps from the ports of all nodes: members tell each other where they listen.
+extension Node {
+    /// What this node tells the others, with the addresses that its machine has now.
+    static func listenerLabel(
+        _ settings: NodeParameters, boundPort: UInt16, advertised: [PeerAddress], addresses: [String]
+    ) -> ListenerLabel {
+        ListenerLabel(
+            peers: PeerAddress(host: settings.bind.host, port: boundPort), clients: otherListeners(settings),
+            advertised: advertised, mark: MachineNetwork.mark, addresses: addresses)
+    }
+
+    /// Where a node listens but for peers: for clients, for browsers, and for nodes that look for others by multicast DNS.
+    private static func otherListeners(_ settings: NodeParameters) -> [PeerAddress] {
+        settings.clientAddresses + [settings.httpAddress].compactMap(\.self)
+            + (settings.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: LinkBeacon.port)] : [])
+    }
+
+    /// Tells the step executor where nodes listen now.
+    func closePorts() async {
+        var listeners = Set(
+            peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: MachineNetwork.mark) })
+        // This node may listen at another port than it advertises.
+        listeners.insert(
+            ClosedPorts.Listener(
+                hosts: [], ports: Set([peers.boundPort] + Self.otherListeners(settings).map(\.port)), isHere: true))
+        do { try await steps.close(ClosedPorts(listeners)) } catch { logOpenPorts(error) }
+    }
+
+    /// An interface more is a way more to the ports of this machine's nodes, for steps here and elsewhere.
+    func refreshClosedPorts() async {
+        do { try await steps.refreshClosedPorts() } catch { logOpenPorts(error) }
+        let addresses = MachineNetwork.addressesForOthers()
+        guard addressNews.withLock({ $0.isDue(addresses, at: .now) }) else { return }
+        let untold = await peers.cluster.announce { [settings, boundPort = peers.boundPort] metadata in
+            Self.listenerLabel(
+                settings, boundPort: boundPort, advertised: [metadata.address] + metadata.alternatives,
+                addresses: addresses
+            ).write(to: &metadata)
+        }
+        Self.warn(ofUntold: untold, logger)
+    }
+
+    /// Says at which addresses steps of other nodes reach this one.
+    static func warn(ofUntold addresses: [String], _ logger: Logger) {
+        guard !addresses.isEmpty else { return }
+        let named = addresses.prefix(5).joined(separator: ", ") + (addresses.count > 5 ? " and others" : "")
+        logger.warning(
+            """
+            steps of other nodes can reach this node's ports at \(named): gossip has \
+            no room for more addresses; bind the node and its client API to one address each, or give it fewer labels
+            """)
+    }
+
+    private func logOpenPorts(_ error: any Error) {
+        logger.error("cannot block the ports of nodes for steps", metadata: ["error": "\(error)"])
+    }
+
+    static func isLoopback(_ host: String) -> Bool { host == "::1" || host == "localhost" || host.hasPrefix("127.") }
+}

@@ -1,0 +1,154 @@
+internal import ClusterModel
+internal import Execution
+internal import Foundation
+internal import Gossip
+internal import Coordinator
+internal import OCI
+internal import Cluster
+package import Interfaces
+internal import Wire
+internal import Worker
+
+/// What the client API shows of the cluster, as this node sees it.
+extension Node: ClusterView {
+    package func members() async -> [MemberView] {
+        let current = executing.slots.current
+        let keys = await peers.digests.keyCount
+        let keySet = await peers.keys.keySet
+        let (all, now) = await peers.cluster.membersNow
+        let stalls = peers.cluster.stalls
+        return all.map { member in
+            var view = MemberView(
+                name: member.name, id: "\(member.id)", address: "\(member.address)", state: Self.name(of: member.state))
+            view.incarnation = UInt64(member.incarnation)
+            view.slots = member.slots
+            view.running = Int(member.load.running)
+            view.queued = Int(member.load.queued)
+            view.labels = member.labels
+            view.labels[ListenerLabel.key] = nil
+            let emulated = member.metadata.capabilities.emulators.map { "\(Platform(os: "linux", architecture: $0))" }
+            view.platforms = member.platforms + emulated.filter { !member.platforms.contains($0) }
+            view.cacheKeys = Int(member.holdings.cacheKeys)
+            view.cacheBytes = Int64(clamping: member.holdings.cacheBytes)
+            view.version = member.version
+            view.isSelf = member.id == selfID
+            view.loadAgeSeconds = view.isSelf ? 0 : member.loadAge(at: now)?.inSeconds
+            view.alternatives = member.metadata.alternatives.map(\.description)
+            view.cpuBusy = Double(member.load.cpuBusy) / Self.cpuBusyMax
+            view.memoryFree = member.load.memoryFree
+            view.diskFree = member.load.diskFree
+            view.conditions = Self.conditions(of: member, keySet: view.isSelf ? member.load.keySet : keySet)
+            if member.isUp, stalls.blames(member) { view.conditions.append("transfers-stall") }
+            if view.isSelf {
+                view.running = current.running
+                view.queued = current.queued
+                view.cacheKeys = keys
+            }
+            return view
+        }.sorted { ($0.name, $0.id) < ($1.name, $1.id) }
+    }
+
+    /// Load records count processors' time in shares of this.
+    private static let cpuBusyMax = 255.0
+
+    private static func conditions(of member: Member, keySet: UInt16) -> [String] {
+        var conditions: [String] = []
+        if member.isUp {
+            switch member.condition {
+            case .well: break
+            case .stalled: conditions.append("stalled")
+            case .udpBlocked: conditions.append("udp-blocked")
+            }
+            let flags = member.load.flags
+            if flags.contains(.stalled), member.condition != .stalled { conditions.append("stalled") }
+            if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
+            if flags.contains(.addressDoubtful) { conditions.append("address-doubtful") }
+            if flags.contains(.draining) { conditions.append("draining") }
+            if member.load.hasFoundCorruption { conditions.append("corruption-found") }
+            if member.load.isDiskLow { conditions.append("disk-low") }
+            if member.metadata.capabilities.contains(.noStepNetwork) { conditions.append("no-step-network") }
+            if let fault = member.load.fault { conditions += ["unable", fault.condition] }
+            if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
+        }
+        return conditions
+    }
+
+    private static func name(of state: Member.State) -> String {
+        switch state {
+        case .alive: "alive"
+        case .suspect: "suspect"
+        case .dead: "dead"
+        case .left: "left"
+        }
+    }
+
+    package func builds() async -> [BuildView] { builds.views }
+
+    package func counters() async -> NodeCounters { executing.counters.current }
+
+    package func gossip() async -> GossipView {
+        let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
+        var view = GossipView()
+        view.seeds = await peers.seeds.views
+        view.keys = await keys.view
+        var shells = GossipReport.Shells()
+        shells.localHealth = await cluster.localHealth
+        shells.keyExchanges = await (keys.exchanges, keys.exchangesFailed)
+        shells.clockJumps = await cluster.clockJumps
+        shells.newsDropped = await cluster.newsDropped
+        shells.seedsUnresolved = await peers.seeds.failures
+        shells.digestsBehind = await digests.digestsBehind(await cluster.membersNow.0)
+        shells.discoveriesMalformed = await peers.discovery?.malformed ?? 0
+        let gossip = GossipReport(
+            gossip: await cluster.counters, links: await peers.links.counters(), map: await digests.counters,
+            shells: shells)
+        view.counters = gossip.counters
+        view.warnings = await cluster.warnings
+        for member in await cluster.allMembers where member.isUp {
+            if cluster.stalls.blames(member) {
+                view.warnings.append(
+                    "node \(member.name) is avoided because its transfers stall; \(StallMonitor.remedy)")
+            }
+            if member.id == selfID, settings.networkMode != .none, let problem = steps.networkProblem {
+                view.warnings.append("steps on node \(member.name) have no network: \(problem)")
+            }
+            guard let fault = member.load.fault else { continue }
+            let reason = member.id == selfID ? executing.fitness.lack?.description : nil
+            view.warnings.append("node \(member.name) gets no steps: \(reason ?? fault.description)")
+        }
+        if let damage = executing.integrity.recentDamage {
+            let count = executing.integrity.counts.found.values.reduce(0, +)
+            view.warnings.append(
+                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory. "
+                    + "Most recent: \(damage)")
+        }
+        for seed in view.seeds {
+            if let error = seed.error { view.warnings.append("seed \(seed.name): \(error)") }
+        }
+        let joined = Set(cluster.livePeers.map(\.address))
+        for address in await peers.seeds.addresses where !joined.contains(address) {
+            if let refusal = await cluster.refusal(by: address) { view.warnings.append(refusal) }
+        }
+        return view
+    }
+
+    package func links() async -> LinksView {
+        let counters = await peers.links.counters()
+        let reports = await peers.links.linkReports()
+        return LinksView(counters, reports, name: peers.cluster.name(of:))
+    }
+
+    package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {
+        try await peers.keys.change(change)
+        return await peers.keys.view
+    }
+
+    package func report(ofBuild reference: String?) async -> BuildReport? { builds.report(of: reference) }
+
+    package func diagnose() async -> [Finding] { await server.doctor.diagnoseCluster() }
+
+    package func leave() async {
+        await peers.cluster.leave()
+        finishLeaving()
+    }
+}

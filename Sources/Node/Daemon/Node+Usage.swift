@@ -1,0 +1,211 @@
+internal import CacheMap
+internal import ClusterModel
+internal import ContentStore
+internal import GarbageCollection
+internal import Execution
+internal import Files
+internal import GitSource
+internal import Gossip
+internal import Coordinator
+internal import Images
+internal import OCI
+internal import Cluster
+package import Interfaces
+internal import CacheRecords
+internal import Snapshots
+internal import Tasks
+internal import Worker
+
+/// What a node keeps between builds: layers, blobs, and directories of clients and of cache mounts.
+extension Node: LocalCache {
+    private static let second: Int64 = 1_000_000_000
+    /// SQLite alone keeps some mebibytes of journal.
+    private static let ownBytesShown: Int64 = 16 << 20
+    /// In front of a pull's layer: what only says hex digits is a layer.
+    static let pullPrefix = "pull:"
+    /// Keys that other nodes' digests are searched for in one go; builds have a turn then.
+    private static let keysAtOnce = 1_024
+    /// Records of one layer that tell who has it: a base image is part of thousands.
+    private static let recordsCounted = 64
+
+    var stores: NodeStores { root.stores }
+
+    package func diskUsage() async throws -> DiskUsageReport {
+        let keepers = try await layerKeepers()
+        let contexts = await home.local.usage()
+        let repositories = await executing.repositories.store.usage()
+        let awaited = await home.solver.awaitedHere
+        // A large store takes a while: nobody else waits for it.
+        return try await BlockingThread.run { [self] in
+            let versions = executing.mounts.versions
+            let directories = directoryUsage(contexts, repositories)
+            let records =
+                try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
+                + ownUsage()
+            let disk = DiskKeeper.space(at: settings.root)
+            return DiskUsageReport(
+                records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
+        }
+    }
+
+    /// Counts the layer of a cache mount's version as a part of its directory, with which it goes.
+    private static func folding(_ versions: [String: Digest], in records: [CacheUsage]) -> [CacheUsage] {
+        guard !versions.isEmpty else { return records }
+        let layers = Set(versions.values.map(\.hex))
+        var sizes = Dictionary(records.filter { layers.contains($0.id) }.map { ($0.id, $0.size) }) { size, _ in size }
+        return records.filter { !layers.contains($0.id) }.map { record in
+            var record = record
+            if let layer = versions[record.id] { record.size += sizes.removeValue(forKey: layer.hex) ?? 0 }
+            return record
+        }
+    }
+
+    /// Lets the disk's keeper see and remove what lies on it.
+    func keepDisk() async {
+        await executing.disk.start(
+            DiskKeeper.Account(
+                report: { [weak self] in
+                    guard let self else { throw CancellationError() }
+                    return try await diskUsage()
+                }, promised: { [weak self] in await self?.promised($0) ?? [] },
+                remove: { [weak self] in try await self?.removeUsage($0, promisedUntil: $1, removed: $2) },
+                layerBytes: { [snapshots = stores.snapshots] in snapshots.totals.bytes }))
+    }
+
+    private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
+        let snapshots = stores.snapshots
+        let facts = try stores.records.layers()
+        let passing = executing.trial.passingLayer
+        return try snapshots.list().filter { $0 != passing }.compactMap { layer in
+            guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
+            let known = facts[layer] ?? LayerFacts(bytes: 0, created: created)
+            var usage = CacheUsage(
+                id: layer.hex, kind: known.kind.rawValue, size: snapshots.diskBytes(of: layer),
+                created: created * Self.second)
+            usage.lastUsed = known.lastUsed * Self.second
+            usage.useCount = known.uses
+            usage.text = known.text
+            usage.parents = known.parent.map { [$0.hex] } ?? []
+            usage.keepers = keepers[layer] ?? []
+            usage.isInUse = snapshots.isNeeded(layer) || executing.records.isPromised(layer) || awaited.contains(layer)
+            return usage
+        }
+    }
+
+    /// Nodes that keep layers of this one longer, as far as their digests tell: whoever has a record has all its layers.
+    private func layerKeepers() async throws -> [Digest: [PeerID]] {
+        // A draining node may leave, and counts on this node's copy.
+        let staying = Set(peers.cluster.livePeers.filter { !$0.load.isDraining }.map(\.id))
+        guard !staying.isEmpty else { return [:] }
+        let keys = try await BlockingThread.run { [stores] in try stores.records.keysByLayer() }
+        var rest = Array(Set(keys.values.joined()))[...]
+        var holders: [CacheKey: [PeerID]] = [:]
+        while !rest.isEmpty {
+            let some = Array(rest.prefix(Self.keysAtOnce))
+            rest = rest.dropFirst(some.count)
+            for (key, peers) in zip(some, await peers.digests.holders(of: some)) where !peers.isEmpty {
+                holders[key] = peers.filter(staying.contains)
+            }
+        }
+        return keys.reduce(into: [:]) { keepers, entry in
+            // All records that name a layer go with it: who lacks one of them is no keeper.
+            guard entry.value.count <= Self.recordsCounted else { return }
+            var counts: [PeerID: Int] = [:]
+            for key in entry.value { for peer in holders[key] ?? [] { counts[peer, default: 0] += 1 } }
+            keepers[entry.key] = CopyOrder.keepers(
+                of: entry.key, among: Set(counts.filter { $0.value == entry.value.count }.keys), before: selfID,
+                copies: settings.disk.copiesMin)
+        }
+    }
+
+    /// The names of those layers that one of their keepers has, and keeps for the lifetime of a lease.
+    private func promised(_ things: [CacheUsage]) async -> Set<String> {
+        var wanted: [PeerID: [Digest]] = [:]
+        for thing in things {
+            guard let layer = Digest(hex: thing.id) else { continue }
+            for keeper in thing.keepers { wanted[keeper, default: []].append(layer) }
+        }
+        let calls = PeerCalls(dialer: peers.cluster)
+        return await withTaskGroup(of: Set<Digest>.self) { group in
+            for (keeper, layers) in wanted {
+                group.addTask {
+                    var kept: Set<Digest> = []
+                    for start in stride(from: 0, to: layers.count, by: PeerMessage.layersMax) {
+                        let some = Array(layers[start..<min(layers.count, start + PeerMessage.layersMax)])
+                        // A node that does not answer promises nothing more.
+                        guard let answer = try? await calls.lease(some, at: keeper) else { break }
+                        kept.formUnion(answer)
+                    }
+                    return kept
+                }
+            }
+            return await group.reduce(into: []) { $0.formUnion($1.map(\.hex)) }
+        }
+    }
+
+    private func blobUsage() throws -> [CacheUsage] {
+        try stores.blobs.list().compactMap { blob in
+            guard let facts = stores.blobs.facts(of: blob) else { return nil }
+            var usage = CacheUsage(
+                id: "\(blob)", kind: "regular", size: facts.bytes, created: facts.written)
+            usage.lastUsed = facts.read
+            usage.text = "blobs of images and downloads"
+            usage.isInUse = stores.blobs.isInUse(blob)
+            return usage
+        }
+    }
+
+    private func directoryUsage(
+        _ contexts: [LocalSources.Usage], _ repositories: [(name: String, directory: KeptDirectory, isInUse: Bool)]
+    ) -> [CacheUsage] {
+        let mounts = steps.cacheMounts().map { ($0.name, $0.directory, $0.isInUse, "exec.cachemount", nil as Digest?) }
+        let contexts = contexts.map {
+            ($0.name, $0.directory, $0.isInUse, LayerFacts.Kind.localSource.rawValue, $0.layer)
+        }
+        let repositories = repositories.map {
+            ($0.name, $0.directory, $0.isInUse, "regular", nil as Digest?)
+        }
+        return (mounts + contexts + repositories).compactMap { name, directory, isInUse, kind, layer in
+            guard let facts = directory.facts else { return nil }
+            var usage = CacheUsage(
+                id: name, kind: kind, size: directory.bytes(isInUse: isInUse), created: facts.created * Self.second)
+            usage.lastUsed = facts.lastUsed * Self.second
+            usage.useCount = facts.uses
+            usage.text = facts.text
+            usage.isMutable = true
+            usage.isInUse = isInUse
+            // The layer has the same files: without the directory's names they would stay on the disk.
+            usage.parents = layer.map { [$0.hex] } ?? []
+            return usage
+        }
+    }
+
+    /// Layers that came in part.
+    private func pullUsage() throws -> [CacheUsage] {
+        try stores.snapshots.partialPulls.list().compactMap { layer, path, isInUse in
+            let directory = KeptDirectory(path: path)
+            guard let facts = directory.facts else { return nil }
+            var usage = CacheUsage(
+                id: Self.pullPrefix + layer.hex, kind: "regular", size: DiskShare(of: path).bytes,
+                created: facts.created * Self.second)
+            usage.lastUsed = facts.lastUsed * Self.second
+            usage.text = "part of a layer of another node"
+            usage.isInUse = isInUse
+            return usage
+        }
+    }
+
+    /// What the node keeps for itself, which has limits of its own; a little is not worth a line.
+    private func ownUsage() -> [CacheUsage] {
+        let names = [
+            "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
+        ]
+        let bytes = names.reduce(0) { $0 + DiskShare(of: "\(settings.root)/\($1)").bytes }
+        guard bytes >= Self.ownBytesShown else { return [] }
+        let created = KeptDirectory(path: settings.root + "/history").facts?.created ?? 0
+        var usage = CacheUsage(id: "node", kind: "internal", size: bytes, created: created * Self.second)
+        usage.text = "records of builds and of the cache"
+        usage.isInUse = true
+        return [usage]
+    }
+}

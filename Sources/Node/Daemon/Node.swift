@@ -1,0 +1,263 @@
+internal import ClusterKeys
+internal import ClusterModel
+internal import ContentStore
+internal import GarbageCollection
+internal import Execution
+internal import Gossip
+internal import Cluster
+package import History
+package import Coordinator
+internal import Images
+internal import Dashboard
+package import Logging
+internal import OCI
+internal import Interfaces
+internal import CacheRecords
+internal import Registry
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+internal import Wire
+internal import Worker
+
+/// One node: everything it keeps, runs and serves, assembled.
+///
+/// All nodes are equal. Each floor stands on those before it: what lies on the disk, the other nodes, work for all nodes,
+/// builds of this node's own clients, and the server for peers.
+package final class Node: Sendable {
+    let settings: NodeParameters
+    let logger: Logger
+    let jobs = Jobs()
+    let root: NodeRoot
+    let peers: PeerParts
+    let registry: RegistryClient
+    let steps: StepExecutor
+    let executing: ExecutionParts
+    let home: HomeParts
+    /// Builds of this node's clients, which its client API begins.
+    package let builds: OwnBuilds
+    /// Records of the cluster's builds.
+    package let history: ClusterHistory
+    let server: PeerServer
+
+    let machine: MachineSampler
+    let addressNews: Mutex<AddressNews>
+    /// Until when the node is not ready; nil once it has met another node, and for a node without seeds.
+    let joinDeadline: Mutex<ContinuousClock.Instant?>
+    private let listeners = NewestValue<Void>()
+    private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
+
+    var selfID: PeerID { root.selfID }
+    /// Where peers reach this node, for people.
+    package var peerAddress: String { "\(peers.address)" }
+
+    /// Opens the root directory, cleans what a crash left, and binds the peer port.
+    ///
+    /// `run` starts the cluster's work.
+    package init(_ settings: NodeParameters, logger: Logger) async throws {
+        self.settings = settings
+        self.logger = logger
+        root = try NodeRoot(settings, logger)
+        peers = try await PeerParts(settings, root: root, jobs: jobs, logger: logger)
+
+        let givesSecrets = root.ring.isSecret
+        registry = RegistryClient(
+            configuration: RegistryConfiguration(hosts: settings.registries, limits: settings.httpLimits),
+            logger: logger)
+        steps = try Self.stepExecutor(settings, root.stores, logger)
+        executing = try ExecutionParts(
+            ExecutionParts.Settings(
+                slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
+                givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
+            stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
+            registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
+
+        home = try HomeParts(
+            stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
+            platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
+            placementTimeout: settings.placementTimeout,
+            provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
+            logger: logger)
+        builds = OwnBuilds(
+            home: home, name: settings.name, worker: Self.worker(settings, id: root.selfID)
+        ) { [listing = DeviceListing(settings.devices)] in
+            listing.devices.map {
+                WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
+            }
+        }
+
+        history = try Self.history(
+            settings, root.stores, executing, namesNodes: givesSecrets, cluster: peers.cluster, jobs: jobs, logger)
+        server = PeerServer(
+            stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
+            live: peers.liveNode(root.stores, jobs),
+            drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
+            doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
+            spans: settings.spans, logger: logger)
+        machine = MachineSampler(root: root.path)
+        joinDeadline = Mutex(settings.join.isEmpty ? nil : .now + settings.seedTimeout)
+        addressNews = Mutex(AddressNews(peers.toldAddresses))
+        await listen()
+    }
+
+    private static func stepExecutor(
+        _ settings: NodeParameters, _ stores: NodeStores, _ logger: Logger
+    ) throws -> StepExecutor {
+        var configuration = StepExecutorConfiguration(
+            root: stores.root, runtimePath: settings.runtimePath, forbidsNewPrivileges: settings.forbidsNewPrivileges,
+            network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
+                logger.warning("\($0)")
+            }, devices: settings.devices)
+        configuration.network.dns = settings.dns
+        configuration.sharesPIDNamespace = settings.sharesPIDNamespace && StepExecutor.isRootless
+        if settings.sharesPIDNamespace, !StepExecutor.isRootless {
+            logger.warning("--no-process-sandbox has no effect on a node that runs as root")
+        }
+        configuration.limits = settings.stepLimits
+        configuration.warn = { logger.warning("\($0)") }
+        return try StepExecutor(configuration: configuration, snapshots: stores.snapshots)
+    }
+
+    private static func history(
+        _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
+        cluster: ClusterShell, jobs: Jobs, _ logger: Logger
+    ) throws -> ClusterHistory {
+        let store = try HistoryStore(
+            root: stores.root + "/history",
+            limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
+        store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
+        let own = OwnHome(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
+        return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
+            [blobs = stores.blobs, fetcher = executing.fetcher] document in
+            let use = blobs.use()
+            defer { use.end() }
+            // Another node may have made the image, where its layers are.
+            _ = try await fetcher.fetchBlob(document)
+            return try blobs.read(document.digest, maximum: document.size)
+        }
+    }
+
+    /// The node as BuildKit's clients list it (`buildctl debug workers`).
+    private static func worker(_ settings: NodeParameters, id: PeerID) -> WorkerDescription {
+        let prefix = KnownNode.workerPrefix
+        var worker = WorkerDescription(
+            id: "\(id)",
+            labels: settings.labels.merging(KnownNode.workerLabels) { $1 }.merging([
+                prefix + "hostname": settings.name,
+                prefix + "network": (settings.networkMode == .automatic ? .bridge : settings.networkMode).rawValue,
+            ]) { $1 }, platforms: settings.platforms, version: settings.version)
+        if let disk = DiskKeeper.space(at: settings.root) {
+            worker.collectionPolicies = settings.disk.policies(on: disk.total)
+        }
+        return worker
+    }
+
+    /// Lets the floors call each other and this node, which is there as a whole now.
+    private func listen() async {
+        await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
+        await peers.digests.start { [server] in server.answer($0) }
+        await executing.records.invalidations.start { [weak solver = home.solver] in await solver?.invalidated($0) }
+        live.show(self)
+        if let damage = root.recordsDamage { executing.integrity.note(.records, damage) }
+        builds.audience.fulfil(live)
+        await keepDisk()
+        await closePorts()
+        jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
+    }
+
+    // MARK: Life
+
+    /// Joins the cluster and serves peers until the task is cancelled or the node was told to leave.
+    package func run() async throws {
+        await peers.links.setWaitingMessage { PeerService(rawValue: $0)?.waitingMessage }
+        await peers.links.setHandler { [server] service, peer, stream in
+            await server.serve(service, from: peer, stream)
+        }
+        let (left, continuation) = AsyncStream.makeStream(of: Void.self)
+        leaving.withLock { $0 = continuation }
+        // Beside the rest: builds need not wait for it, and what stops the node ends it first.
+        let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
+        jobs.start { [executing] in await executing.fitness.watch(report) }
+        jobs.start { [weak self] in await self?.keepCopies() }
+        jobs.start { [executing] in await executing.executor.capabilities.watchNetwork() }
+        jobs.start { [live] in await live.run() }
+        let scrubber = Scrubber(
+            executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)
+        jobs.start { await scrubber.run() }
+        stores.snapshots.sweeper.begin()
+        await discover()
+        let addresses = await peers.seeds.lookUp()
+        await withTaskGroup(of: Void.self) { group in
+            group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
+            group.addTask { await self.watchLoad() }
+            group.addTask { await self.home.scout.run() }
+            group.addTask { await self.keepAccounts() }
+            group.addTask { await self.executing.disk.run() }
+            group.addTask { await self.peers.keys.run() }
+            group.addTask { await self.history.run() }
+            group.addTask { for await _ in left { return } }
+            // Only the word to leave, or cancellation, ends one of them.
+            await group.next()
+            group.cancelAll()
+        }
+    }
+
+    /// Ends everything: builds, steps, links; steps that other nodes run for this one go on there for a while.
+    ///
+    /// With `leaving` the cluster is told good-bye first.
+    package func stop(leaving isLeaving: Bool) async {
+        let reason = "node \(settings.name) is stopping; submit the build again to another node"
+        executing.executor.parting.begin()
+        await builds.stop(reason: reason)
+        if isLeaving { await peers.cluster.leave() }
+        await peers.discovery?.stop()
+        await jobs.stop()
+        writeUses()
+        await peers.links.stop()
+        steps.shutdown()
+        stores.snapshots.sweeper.finish()
+        registry.shutdown()
+        home.downloads.shutdown()
+    }
+
+    /// Takes nodes on this node's links as seeds, beside those that it was given.
+    private func discover() async {
+        guard let discovery = peers.discovery else { return }
+        await peers.seeds.foundOnLink([])
+        // Anybody on the link can cause a change: there is one look-up at a time.
+        let found = NewestValue<[PeerAddress]>()
+        jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
+            await found.forEach { addresses in
+                await seeds.foundOnLink(addresses)
+                await cluster.seedsResolved(seeds.lookUp())
+            }
+        }
+        await discovery.start { found.put($0) }
+    }
+
+    func finishLeaving() { leaving.withLock(\.self)?.finish() }
+
+    private func listener() -> ClusterShell.Listener {
+        let (digests, snapshotFile) = (peers.digests, peers.snapshotFile)
+        return ClusterShell.Listener(
+            changed: { [weak self] in await self?.memberChanged($0) },
+            delivered: { await digests.received($0, from: $1) },
+            deliveredDirect: { [doctor = server.doctor] in
+                if !doctor.receiveProbe($0, from: $1) { await digests.receivedDirect($0, from: $1) }
+            },
+            mapRootDiffers: { await digests.rootDiffers($0) },
+            persist: { snapshotFile.save($0) })
+    }
+
+    private func memberChanged(_ change: MemberChange) async {
+        let peer = change.member.id
+        if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
+        if change.kind != .load, change.kind != .holdings { listeners.put(()) }
+        await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
+        await executing.reunion.memberChanged(change)
+        await executing.records.invalidations.memberChanged(change)
+        guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
+        await executing.board.nodeLost(peer)
+        await home.solver.nodeLost(peer, hasLeft: change.kind == .left)
+    }
+}

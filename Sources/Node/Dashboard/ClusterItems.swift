@@ -1,0 +1,161 @@
+internal import ClusterModel
+internal import Gossip
+internal import DashboardModel
+internal import Cluster
+internal import Interfaces
+internal import Synchronization
+
+/// The lines of all nodes, at the node where somebody looks.
+///
+/// The node has one stream to each peer however many look, and none while nobody does. It passes lines on without reading
+/// their objects.
+final class ClusterItems: LiveCluster {
+    /// Pages and terminals at one node.
+    static let watchersMax = 32
+    /// Bytes of the lines of all nodes.
+    private static let bytesMax = 64 << 20
+    /// Between two looks at the members.
+    private static let membersPeriod = Duration.seconds(1)
+    /// Before a peer is asked again that has ended its stream; one of an earlier version does so at once.
+    private static let retryDelay = (first: Duration.seconds(1), last: Duration.seconds(60))
+    /// Turns without news after which a watcher hears the time: both ends then notice a connection that is gone.
+    private static let turnsPerBeat = 8
+    /// The source of the lines about members, which are the watched node's own view.
+    private static let viewSource = "-"
+
+    private struct State {
+        var tables: [String: ItemTable] = [:]
+        var count: UInt64 = 0
+        var bytes = 0
+
+        mutating func remove(_ source: String) { bytes -= tables.removeValue(forKey: source)?.bytes ?? 0 }
+    }
+
+    private let own: OwnItems
+    private let dialer: any PeerDialer
+    private let attendance: Attendance
+    private let state = Mutex(State())
+    /// Plays beside the cluster while somebody looks.
+    let recording = Promise<StreamRecording>()
+
+    init(own: OwnItems, dialer: any PeerDialer, jobs: Jobs) {
+        self.own = own
+        self.dialer = dialer
+        attendance = Attendance(limit: Self.watchersMax, jobs: jobs)
+    }
+
+    func watch(_ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        try await attendance.during {
+            var marks: [String: ItemTable.Mark] = [:]
+            var turns = 0
+            while true {
+                let lines = news(since: &marks)
+                if !lines.isEmpty || turns.isMultiple(of: Self.turnsPerBeat) {
+                    let time = Array("@ \(UnixTime.now() / 1_000_000) now".utf8)
+                    try await ItemTable.Changes(lines + [time]).write(write)
+                }
+                turns += 1
+                try await Task.sleep(for: OwnItems.period)
+            }
+        } work: { [self] in
+            await gather()
+        }
+    }
+
+    /// The lines that a watcher lacks, those of each source behind a line that names it.
+    private func news(since marks: inout [String: ItemTable.Mark]) -> [[UInt8]] {
+        state.withLock { state in
+            var lines: [[UInt8]] = []
+            for source in marks.keys where state.tables[source] == nil {
+                marks[source] = nil
+                lines.append(Array("@ \(source) gone".utf8))
+            }
+            for (source, table) in state.tables {
+                guard let changes = table.changes(since: marks[source]) else { continue }
+                marks[source] = table.mark
+                lines.append(Array("@ \(source) \(changes.isWhole ? "whole" : "more")".utf8))
+                lines += changes.lines
+            }
+            return lines
+        }
+    }
+
+    /// Takes a message of `LiveRequest.watch`.
+    private func take(_ message: [UInt8], from source: String) {
+        state.withLock { state in
+            if message.first == 1 { state.remove(source) }
+            state.count += 1
+            var table = state.tables.removeValue(forKey: source) ?? ItemTable(number: state.count)
+            let before = table.bytes
+            table.merge(message.dropFirst(), room: Self.bytesMax - state.bytes)
+            state.bytes += table.bytes - before
+            state.tables[source] = table
+        }
+    }
+
+    // MARK: While somebody looks
+
+    private func gather() async {
+        let followed = Followed()
+        await withDiscardingTaskGroup { group in
+            group.addTask { [self] in await follow(dialer.selfID, followed) }
+            if let recording = try? recording.outcome?.get() {
+                group.addTask { [self] in await recording.play { take($0, from: $1) } }
+            }
+            var shown: Set<String> = []
+            while attendance.isWanted {
+                for peer in dialer.livePeers.map(\.id) where followed.peers.withLock({ $0.insert(peer).inserted }) {
+                    group.addTask { [self] in await follow(peer, followed) }
+                }
+                show(await own.node?.members() ?? [], after: &shown)
+                try? await Task.sleep(for: Self.membersPeriod)
+            }
+            group.cancelAll()
+        }
+        state.withLock { $0 = State(count: $0.count) }
+    }
+
+    private final class Followed: Sendable {
+        let peers = Mutex<Set<PeerID>>([])
+    }
+
+    /// Takes a node's lines for as long as it lives.
+    private func follow(_ peer: PeerID, _ followed: Followed) async {
+        defer { followed.peers.withLock { _ = $0.remove(peer) } }
+        let source = "\(peer)"
+        var delay = Self.retryDelay.first
+        while dialer.isLive(peer), !Task.isCancelled {
+            if peer == dialer.selfID {
+                try? await own.watch { take($0, from: source) }
+            } else {
+                try? await LiveRequest.watch.send(to: peer, dialer) { stream in
+                    while let message = try await stream.receive() {
+                        take(message, from: source)
+                        delay = Self.retryDelay.first
+                    }
+                }
+            }
+            state.withLock { $0.remove(source) }
+            try? await Task.sleep(for: delay)
+            delay = min(delay * 2, Self.retryDelay.last)
+        }
+    }
+
+    private func show(_ members: [MemberView], after shown: inout Set<String>) {
+        let lines = members.map(Self.line)
+        let keys = Set(lines.map(\.key))
+        let gone = exchange(&shown, with: keys).subtracting(keys).map { Array("\($0)\t".utf8) }
+        take([0] + (gone + lines.map(\.bytes)).joined(separator: [UInt8(ascii: "\n")]), from: Self.viewSource)
+    }
+
+    private static func line(of member: MemberView) -> ItemLine {
+        var line = ItemLine("m/\(member.id)")
+        line.add("name", member.name)
+        line.add("state", member.state)
+        line.add("slots", count: member.slots)
+        line.add("self", count: member.isSelf ? 1 : 0)
+        line.add("version", member.version)
+        line.add("conditions", texts: member.conditions)
+        return line
+    }
+}

@@ -1,0 +1,79 @@
+package import ClusterModel
+package import DashboardModel
+package import Cluster
+package import Interfaces
+internal import Tasks
+
+/// A node's share of the live page: it tells peers of itself, and shows its watchers the whole cluster.
+package final class LiveNode: BuildAudience {
+    /// Between two writes of the savings: what a crash may lose of them.
+    private static let carePeriod = Duration.seconds(60)
+    /// For a peer to say what it wants.
+    private static let requestLimit = Duration.seconds(10)
+
+    private let own: OwnItems
+    private let all: ClusterItems
+    private let savings: SavingsBook
+    private let links: PageLinks
+    private let jobs: Jobs
+
+    /// Keeps the savings in a file below `root`, and shows nothing of its node before `show`.
+    package init(root: String, costs: StepCosts, dialer: any PeerDialer, jobs: Jobs) {
+        self.jobs = jobs
+        savings = SavingsBook(path: root + "/savings", costs: costs, dialer: dialer)
+        own = OwnItems(savings: savings, jobs: jobs)
+        all = ClusterItems(own: own, dialer: dialer, jobs: jobs)
+        links = PageLinks(dialer: dialer)
+    }
+
+    /// The stream for pages and terminals.
+    package var cluster: any LiveCluster { all }
+
+    /// Names the node, once; it is not kept alive by that.
+    package func show(_ node: any LiveSource) { own.source.fulfil { [weak node] in node } }
+
+    /// Says once where people reach this node's page; a shared address leads to other nodes too.
+    package func servesPage(at address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
+
+    /// Shows a recording beside the cluster from now on.
+    package func play(_ recording: StreamRecording) { all.recording.fulfil(recording) }
+
+    /// Forgets old builds and writes the savings, again and again until the task is cancelled.
+    package func run() async {
+        while (try? await Task.sleep(for: Self.carePeriod)) != nil {
+            own.expire()
+            savings.write()
+        }
+        savings.write()
+    }
+
+    package func link(to reference: String) async -> String? { await links.link(to: reference) }
+
+    package func ended(_ story: BuildStory, registryBytesSaved: Int64) {
+        own.keep(story)
+        jobs.start { [savings] in await savings.count(story, registryBytes: registryBytesSaved) }
+    }
+
+    /// Serves one stream of the service `live`.
+    ///
+    /// - Throws: when the peer sends what no node would, and when too many nodes watch.
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await withTimeLimit(Self.requestLimit) { try await stream.receive() ?? [] }
+        switch try LiveRequest(decoding: request ?? []) {
+        case .watch:
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                group.addTask { try await self.own.watch { try await stream.send($0) } }
+                // The peer says nothing more: an end or a reset means that nobody looks there.
+                group.addTask { _ = try await stream.receive() }
+                try await group.next()
+            }
+        case .costs(let keys):
+            var answer = ByteWriter(capacity: keys.count * 4)
+            for key in keys { answer.append(savings.milliseconds(of: key)) }
+            try await stream.send(answer.bytes)
+        case .address: try await stream.send(Array(((try? links.own.outcome?.get().address) ?? "").utf8))
+        }
+        await stream.finish()
+    }
+}

@@ -1,0 +1,58 @@
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+internal import Cluster
+internal import Interfaces
+internal import Synchronization
+
+/// Chooses the address that a build's link names.
+///
+/// The link has to work when the build's home has died. So it names the address that all nodes share, if the operator has
+/// given one, else the page of the next node, and the home's own only where the client could reach no other.
+final class PageLinks: Sendable {
+    /// A build waits this long for a peer's address, once for each peer and `memory`.
+    private static let answerLimit = Duration.milliseconds(250)
+    /// A peer may have restarted with another address meanwhile.
+    private static let memory = Duration.seconds(30)
+    private static let addressBytesMax = 200
+    private static let plain = CharacterSet(
+        charactersIn: "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._")
+
+    /// This node's page, such as `http://127.0.0.1:8372`; pending where it serves none.
+    let own = Promise<(address: String, isShared: Bool)>()
+    private let dialer: any PeerDialer
+    private let neighbour = Mutex<(id: PeerID, address: String?, asked: ContinuousClock.Instant)?>(nil)
+
+    init(dialer: any PeerDialer) { self.dialer = dialer }
+
+    func link(to reference: String) async -> String? {
+        guard let own = try? own.outcome?.get() else { return nil }
+        let address = (own.isShared ? nil : await neighbourAddress()) ?? own.address
+        return reference.addingPercentEncoding(withAllowedCharacters: Self.plain).map { "\(address)/#b/\($0)" }
+    }
+
+    private func neighbourAddress() async -> String? {
+        let peers = dialer.livePeers.filter { $0.state == .alive && !$0.load.isDraining }
+        guard let peer = peers.first(where: { $0.id > dialer.selfID }) ?? peers.first else { return nil }
+        if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.asked < Self.memory {
+            return known.address
+        }
+        let answer = await LiveRequest.address.answer(of: peer.id, dialer, within: Self.answerLimit)
+        let address = answer.flatMap { Self.address($0, isOnThisMachine: Self.isLoopback(peer.address.host)) }
+        neighbour.withLock { $0 = (peer.id, address, .now) }
+        return address
+    }
+
+    /// A peer's address, if it is one that this node's client can open.
+    private static func address(_ bytes: [UInt8], isOnThisMachine: Bool) -> String? {
+        let text = String(decoding: bytes, as: UTF8.self)
+        guard bytes.count <= addressBytesMax, bytes.allSatisfy({ (0x21..<0x7F).contains($0) }),
+            let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()
+        else { return nil }
+        return isOnThisMachine || !isLoopback(host) ? text : nil
+    }
+
+    private static func isLoopback(_ host: String) -> Bool {
+        host.hasPrefix("127.") || ["::1", "localhost"].contains(host)
+    }
+}

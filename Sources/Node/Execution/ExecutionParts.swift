@@ -1,0 +1,131 @@
+internal import ClusterModel
+internal import ContentStore
+package import GarbageCollection
+package import GitSource
+package import Images
+package import Logging
+package import Cluster
+package import Interfaces
+package import Registry
+internal import Solver
+package import Worker
+
+/// The parts of a node that run steps for every node of the cluster, and bring here what steps read.
+package struct ExecutionParts: Sendable {
+    /// File operations at once: they wait for the disk half of their time.
+    private static let fileOperationsMax = 2 * CPULimit.count
+
+    /// What an operator decides about them.
+    package struct Settings: Sendable {
+        /// Steps that run at once.
+        let slots: Int
+        /// Steps more for small and urgent builds; nil for the usual number.
+        let spareSlots: Int?
+        /// How often peers are asked to keep layers that this node will come for.
+        let leaseRenewalPeriod: Duration
+        /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
+        let givesLogins: Bool
+        /// Sends trees to clients of other home nodes; nil where there is no client API.
+        let trees: (any TreeSender)?
+        /// How much of the disk the node may have.
+        let disk: DiskLimits
+        /// Which cache mounts belong to the cluster.
+        let mounts: MountSettings
+
+        package init(
+            slots: Int, spareSlots: Int?, leaseRenewalPeriod: Duration, givesLogins: Bool, trees: (any TreeSender)?,
+            disk: DiskLimits, mounts: MountSettings
+        ) {
+            self.slots = slots
+            self.spareSlots = spareSlots
+            self.leaseRenewalPeriod = leaseRenewalPeriod
+            self.givesLogins = givesLogins
+            self.trees = trees
+            self.disk = disk
+            self.mounts = mounts
+        }
+    }
+
+    package let counters = RuntimeCounters()
+    package let disk: DiskKeeper
+    package let slots: Slots
+    /// The empty container that says whether steps can run.
+    package let trial: StepTrial
+    package let fitness: StepFitness
+    package let records: RecordIndex
+    /// Verifies stored data and quarantines what is damaged.
+    package let integrity: StoreIntegrity
+    package let reunion: RecordReunion
+    package let board: ClaimBoard
+    /// Exchanges cache mounts with other nodes.
+    package let mounts: ClusterMounts
+    package let leases: LeaseRenewal
+    package let fetcher: LayerFetcher
+    package let loader: ImageLoader
+    package let images: ImageSource
+    package let repositories: GitSource
+    package let sharing: ImageShare
+    package let pushes: ImagePushService
+    package let executor: Executor
+
+    /// Puts them together; nothing runs before somebody asks for it.
+    package init(
+        _ settings: Settings, stores: NodeStores, steps: StepExecutor, capabilities: LocalCapabilities,
+        registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: Jobs, logger: Logger
+    ) throws {
+        let (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        disk = DiskKeeper(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
+            [root = stores.root] in
+            DiskKeeper.space(at: root)
+        }
+        slots = Slots(
+            count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
+            memory: { [group = steps.controlGroup] in
+                StepMemory(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
+            })
+        records = RecordIndex(
+            store: stores.records, snapshots: snapshots, digests: digests,
+            invalidations: try Invalidations(
+                store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
+            dialer: cluster, counters: counters, logger: logger)
+        integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
+        leases = LeaseRenewal(dialer: cluster, period: settings.leaseRenewalPeriod, logger: logger)
+        fetcher = LayerFetcher(
+            snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
+            integrity: integrity, disk: disk, logger: logger)
+        reunion = RecordReunion(
+            store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger)
+
+        loader = ImageLoader(
+            content: blobs, snapshots: snapshots, index: try LayerBlobIndex(directory: stores.root + "/layer-blobs"))
+        let resolutions = ResolutionCache()
+        sharing = ImageShare(
+            content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
+            standing: fetcher.standing, givesLogins: settings.givesLogins, logger: logger)
+        images = ImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
+        repositories = try GitSource(
+            snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
+            lender: { try await LentAgent.lend($0, of: $1, $2) })
+        pushes = ImagePushService(
+            push: ImagePush(loader: loader, registry: registry, fetcher: fetcher), dialer: cluster,
+            trees: settings.trees)
+
+        trial = StepTrial(steps: steps, snapshots: snapshots)
+        fitness = StepFitness(logger: logger) { [trial] in try await trial.run() }
+        board = ClaimBoard()
+        mounts = steps.keepCacheMounts { [fetcher, disk, slots, board] in
+            ClusterMounts(
+                $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
+                claims: Claims(board: board, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
+        }
+        executor = Executor(
+            steps: steps, files: FileOperations(snapshots: snapshots), images: images,
+            repositories: repositories, records: records,
+            claims: Claims(board: board, dialer: cluster, logger: logger), fetcher: fetcher,
+            prefetcher: Prefetcher(fetcher, jobs: jobs), slots: slots,
+            fileSlots: Slots(
+                count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax)),
+            fitness: fitness, capabilities: capabilities, dialer: cluster, counters: counters, jobs: jobs,
+            logger: logger, disk: disk)
+    }
+}

@@ -1,0 +1,44 @@
+package import CacheMap
+internal import ClusterModel
+internal import Cluster
+internal import Interfaces
+internal import Solver
+
+/// The records that an execution may take instead of running, and the one that it makes.
+extension Executor {
+    /// The record, if it is valid and derives from the same runs as the execution's inputs.
+    func usable(_ record: FoundRecord?, for execution: Execution) -> FoundRecord? {
+        guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
+        // A record under the key of the build is the build's own run, from before a failover.
+        guard execution.commonKey == nil else { return record }
+        let generation = record.result.lineage[execution.key]?.generation ?? execution.generation
+        return generation >= execution.generation && records.isValid(record) ? record : nil
+    }
+
+    /// Stores the outputs of a run with their lineage, and announces them.
+    func record(_ outputs: [LayerChain?], of execution: Execution, seconds: Double) async throws -> FoundRecord {
+        let (key, now) = (execution.commonKey ?? execution.key, UnixTime.now())
+        var lineage = execution.lineage
+        if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
+            lineage[key] = run
+        }
+        let result = VertexResult(outputs: Self.dated(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
+        let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads)
+        try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
+        if key != execution.key {
+            // No alias: that would lead to any result that the common key has or gets, also at the taker of a copy.
+            try await records.add(record, key: execution.key, aliases: [], cost: seconds, name: execution.name)
+        }
+        // The coordinator broadcasts it; if that has died, anti-entropy does.
+        if execution.refreshes, let refresh = result.refresh(of: key) { await records.invalidations.apply([refresh]) }
+        return record
+    }
+}
+
+extension VertexResult {
+    /// The invalidation with which this result of `key` replaces all older ones; nil if the operation has no runs.
+    package func refresh(of key: CacheKey) -> Invalidation? {
+        guard let run = lineage[key], let holder = holders.first else { return nil }
+        return Invalidation(key: key, generation: run.generation, holder: holder)
+    }
+}

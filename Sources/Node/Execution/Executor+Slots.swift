@@ -1,0 +1,119 @@
+internal import LLB
+internal import Logging
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import Synchronization
+internal import Telemetry
+internal import Worker
+
+/// An operation's turn on this node.
+extension Executor {
+    /// Builds that a waiting step names, and the bytes of each name.
+    private static let holdersNamedMax = 4
+    private static let referenceBytesMax = 64
+
+    /// Steps take a slot, and so do file operations, of their own kind; pulling images is bounded by the network.
+    ///
+    /// A step that the kernel kills for want of memory waits for an empty node, and `body` runs once more, unless the
+    /// step had most of the memory already.
+    func inSlot<T: Sendable>(
+        _ execution: Execution, _ observer: Execution.Observer, _ body: @Sendable (StepShare) async throws -> T
+    ) async throws -> T {
+        var request = SlotRequest(
+            build: execution.build, isFromPeer: execution.priority == .peer, priority: execution.buildPriority)
+        switch execution.operation.op {
+        case .exec:
+            request.name = RunTimeEstimates.coarse(execution.name)
+            request.outlook = execution.outlook
+            request.memoryBytesMax = execution.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
+            if let value = try await attempt(request, execution, observer, body) { return value }
+            request.isAlone = true
+            guard let value = try await attempt(request, execution, observer, body) else {
+                preconditionFailure("\(execution.name) was to run a third time")
+            }
+            return value
+        case .file, .merge, .diff:
+            let notice = notice("\(fileSlots.count) places for file operations", observer)
+            return try await fileSlots.withSlot(request, notice: notice) { _ in try await body(StepShare()) }
+        default: return try await body(StepShare())
+        }
+    }
+
+    /// Runs a step in a slot and learns its memory; nil when it has to run once more, alone.
+    private func attempt<T: Sendable>(
+        _ request: SlotRequest, _ execution: Execution, _ observer: Execution.Observer,
+        _ body: @Sendable (StepShare) async throws -> T
+    ) async throws -> T? {
+        let (asked, wait) = (clock.now, Span.begin("wait for a slot"))
+        return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
+            wait?.end()
+            counters.meters.note { $0.queueWaits.add(clock.now - asked) }
+            let report = MemoryReport()
+            // In a spare slot it gets more processor time than all slots together, if it can use that much.
+            let share = StepShare(processorWeight: isSpare ? slots.count + 1 : 1) { use in
+                report.use.withLock { $0 = use }
+            }
+            let result: Result<T, any Error>
+            do { result = .success(try await body(share)) } catch { result = .failure(error) }
+            let use = report.use.withLock(\.self)
+            // Before the slot is free: the next step may have the same name.
+            if let use { await slots.measured(request.name, peakBytes: use.peakBytes) }
+            guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
+                let kill = use.kill
+            else { return try result.get() }
+            let runsAgain = !request.isAlone && Self.mayFitAlone(use, error)
+            let line = lastWords(kill, use, request, runsAgain: runsAgain)
+            observer.log(2, Array("peerbuild: \(line)\n".utf8))
+            logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
+            return runsAgain ? nil : try result.get()
+        }
+    }
+
+    /// Whether a step ran out of memory while other steps held a substantial part of it.
+    private static func mayFitAlone(_ use: MemoryUse, _ error: OperationError) -> Bool {
+        guard case .limitExceeded(.memory(let totalBytes), _, _) = error else { return false }
+        return totalBytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
+    }
+
+    private final class MemoryReport: Sendable {
+        let use = Mutex<MemoryUse?>(nil)
+    }
+
+    private func lastWords(_ kill: MemoryUse.Kill, _ use: MemoryUse, _ request: SlotRequest, runsAgain: Bool) -> String
+    {
+        let start = "the kernel killed a process of this step"
+        guard kill == .shortage else {
+            let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""
+            return "\(start), which exceeded its own limit of memory\(limit); raise --memory"
+        }
+        let cause =
+            "\(start) at \(Self.size(use.peakBytes)), as node \(dialer.name(of: dialer.selfID)) ran out of memory"
+        if runsAgain { return "\(cause); the step runs once more, alone" }
+        return request.isAlone ? "\(cause), though no other step ran" : cause
+    }
+
+    private func notice(_ places: String, _ observer: Execution.Observer) -> Slots.Notice {
+        { wait, holders, isOver in
+            let node = dialer.name(of: dialer.selfID)
+            let line =
+                switch wait {
+                case .slot, .limit: "waiting for one of the \(places) of \(node)"
+                case .memory(let bytes): "waiting for memory on \(node): such a step needed \(Self.size(bytes)) before"
+                case .emptyNode: "waiting for the other steps on \(node) to end, to run alone"
+                case .otherStep: "waiting for another step, which needs the memory of \(node)"
+                }
+            observer.progress(line + Self.naming(holders), "", 0, 0, isOver)
+        }
+    }
+
+    private static func naming(_ holders: [BuildID]) -> String {
+        guard !holders.isEmpty else { return "" }
+        // Clients choose their references.
+        let names = holders.prefix(holdersNamedMax).map { BuildScope.line($0, bytesMax: referenceBytesMax) }
+        let rest = holders.count > names.count ? " and \(holders.count - names.count) more" : ""
+        return "; slots are held by \(holders.count == 1 ? "build" : "builds") " + names.joined(separator: ", ") + rest
+    }
+
+    private static func size(_ bytes: Int64) -> String { "\(bytes >> 20) MiB" }
+}

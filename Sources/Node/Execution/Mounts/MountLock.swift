@@ -1,0 +1,64 @@
+internal import CacheMap
+internal import ClusterModel
+internal import Gossip
+internal import OCI
+internal import Cluster
+internal import Solver
+
+/// The lock of a `locked` cache mount in the whole cluster: a claim of its name that never has an outcome.
+///
+/// A holder that dies or hangs loses it as it loses any claim. Each node has a directory of its own, so two holders in a
+/// divided cluster damage nothing: their writes are merged like those to a `shared` mount.
+struct MountLock: Sendable {
+    /// How often the holder looks whether another node has become the arbiter.
+    private static let lookPeriod = Duration.milliseconds(250)
+
+    let claims: Claims
+    let key: CacheKey
+
+    /// Waits for the lock.
+    func acquire() async throws -> Claim {
+        guard case .granted(let claim) = try await claims.acquire(key) else { return .untold }
+        return claim
+    }
+
+    /// Holds the lock while `work` lasts, also at the arbiters that follow the first one, and gives it back.
+    func hold(_ claim: Claim, during work: () async -> Void) async {
+        await withTaskGroup(of: Void.self) { group in
+            group.addTask { await keep(claim) }
+            group.addTask { await followArbiters(after: claim.arbiter) }
+            await work()
+            group.cancelAll()
+        }
+    }
+
+    /// Keeps a claim until the task is cancelled; claims again when its arbiter is gone.
+    private func keep(_ first: Claim) async {
+        var claim = first
+        while await claim.isForgotten() {
+            await claim.release()
+            guard let next = try? await acquire() else { return }
+            claim = next
+        }
+        while (try? await Task.sleep(for: .seconds(3_600))) != nil {}
+        await claim.release()
+    }
+
+    /// Claims the lock at the present arbiter and at its successor: else a waiter could get there first when the arbiter dies.
+    private func followArbiters(after first: PeerID?) async {
+        let dialer = claims.dialer
+        await withDiscardingTaskGroup { group in
+            var known: Set<PeerID?> = [first]
+            repeat {
+                let members = dialer.livePeers.map(\.id) + [dialer.selfID]
+                for arbiter in RendezvousHash.ranked(members, for: key.digest).prefix(2)
+                where known.insert(arbiter).inserted {
+                    group.addTask {
+                        let answer = try? await claims.acquire(key, nil, from: arbiter) { _ in }
+                        if case .granted(let claim) = answer { await keep(claim) }
+                    }
+                }
+            } while (try? await Task.sleep(for: Self.lookPeriod)) != nil
+        }
+    }
+}

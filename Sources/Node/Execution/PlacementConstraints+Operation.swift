@@ -1,0 +1,48 @@
+internal import GarbageCollection
+package import LLB
+internal import OCI
+package import Solver
+
+extension PlacementConstraints {
+    /// Derives the requirements that an operation states itself.
+    ///
+    /// `granted` are the build's entitlements: a step that needs another one fails on any node. With `seeksDevices`,
+    /// optional devices are required too.
+    ///
+    /// - Throws: `VertexFailure` for a worker constraint that is invalid.
+    package init(of operation: Pb_Op, granted: Set<String>, seeksDevices: Bool) throws(VertexFailure) {
+        let named = operation.platform
+        let os = named.os.isEmpty ? "linux" : named.os
+        self.init(
+            platform: named.architecture.isEmpty
+                ? nil : Platform(os: os, architecture: named.architecture, variant: named.variant))
+        for filter in operation.constraints.filter { labels += try Self.conditions(of: filter) }
+        guard case .exec(let exec) = operation.op else { return }
+        entitlements = exec.requiredEntitlements.filter(granted.contains)
+        devices = exec.cdiDevices.filter { seeksDevices || !$0.optional }.map(\.name)
+        needsNetwork = exec.network == .unset
+    }
+
+    private static func conditions(of filter: String) throws(VertexFailure) -> [LabelConstraint] {
+        let terms: [UsageFilter.Term]
+        do { terms = try UsageFilter.terms(of: filter) } catch {
+            throw VertexFailure("invalid worker constraint: \(error)")
+        }
+        return try terms.map { term throws(VertexFailure) in
+            switch term.test {
+            case .present: try LabelConstraint(field: term.field, .exists)
+            case .absent: throw VertexFailure("invalid worker constraint: \(filter)")
+            case .equal(let value): try LabelConstraint(field: term.field, .equals, value)
+            case .unequal(let value): try LabelConstraint(field: term.field, .differs, value)
+            case .pattern(let pattern): try LabelConstraint(field: term.field, .matches, pattern)
+            }
+        }
+    }
+}
+
+extension Pb_ExecOp {
+    /// The entitlements without which the step does not run.
+    package var requiredEntitlements: [String] {
+        (network == .host ? ["network.host"] : []) + (security == .insecure ? ["security.insecure"] : [])
+    }
+}

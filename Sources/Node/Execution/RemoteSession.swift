@@ -1,0 +1,105 @@
+internal import ClusterModel
+internal import Foundation
+internal import Cluster
+internal import Interfaces
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+
+/// The client's session as seen from an executor: every question goes to the home node, which has the client.
+final class RemoteSession: StepSession {
+    /// A client has 60 s, as it may ask its user for a password, and the home node may have to ask a second one.
+    private static let answerLimit = Duration.seconds(130)
+
+    private let asker: String
+    private let home: PeerID
+    private let dialer: any PeerDialer
+
+    /// `asker` is what the home node finds the clients by: a vertex that it gave away, or a build.
+    init(asker: String, home: PeerID, dialer: any PeerDialer) {
+        self.asker = asker
+        self.home = home
+        self.dialer = dialer
+    }
+
+    func secret(_ id: String) async throws -> [UInt8]? {
+        let reply = try await ask { $0.secret = id }
+        return reply.found ? [UInt8](reply.secret) : nil
+    }
+
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        let reply = try await ask { $0.credentialsHost = host }
+        return reply.found ? RegistryCredentials(username: reply.username, secret: reply.password) : nil
+    }
+
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        let reply = try await ask {
+            $0.registryToken = .with {
+                $0.host = request.host
+                $0.realm = request.realm
+                $0.service = request.service
+                $0.scopes = request.scopes
+            }
+        }
+        return reply.found ? RegistryToken(text: reply.token, lifetimeSeconds: reply.tokenLifetimeSeconds) : nil
+    }
+
+    func hasSSHAgent(_ id: String) async throws -> Bool {
+        try await ask { $0.hasSshAgent_p = id }.found
+    }
+
+    func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
+        let stream = try await dialer.open(.session, to: home)
+        try await stream.send(
+            Peerbuild_Peer_V1_SessionRequest.with {
+                $0.build = asker
+                $0.sshAgent = id
+            })
+        return StreamDuplex(stream)
+    }
+
+    private func ask(
+        _ fill: @escaping @Sendable (inout Peerbuild_Peer_V1_SessionRequest) -> Void
+    ) async throws -> Peerbuild_Peer_V1_SessionReply {
+        let (dialer, home, asker) = (dialer, home, asker)
+        let reply = try await withTimeLimit(
+            Self.answerLimit, orThrow: PeerCallError.timedOut(service: PeerService.session.rawValue, home)
+        ) {
+            let stream = try await dialer.open(.session, to: home)
+            return try await withTaskCancellationHandler {
+                defer { stream.reset() }
+                var request = Peerbuild_Peer_V1_SessionRequest()
+                request.build = asker
+                fill(&request)
+                try await stream.send(request)
+                await stream.finish()
+                return try await stream.receive(Peerbuild_Peer_V1_SessionReply.self)
+            } onCancel: {
+                stream.reset()
+            }
+        }
+        guard reply.error.isEmpty else { throw VertexFailure(reply.error) }
+        return reply
+    }
+}
+
+/// A peer stream as a byte stream.
+final class StreamDuplex: ByteDuplex {
+    private let stream: any PeerStream
+
+    init(_ stream: any PeerStream) { self.stream = stream }
+
+    func read() async throws -> [UInt8]? { try await stream.receive() }
+
+    func write(_ bytes: [UInt8]) async throws {
+        var rest = bytes[...]
+        while !rest.isEmpty {
+            try await stream.send([UInt8](rest.prefix(PeerStreamLimits.messageBytesMax)))
+            rest = rest.dropFirst(PeerStreamLimits.messageBytesMax)
+        }
+    }
+
+    func finishWriting() async { await stream.finish() }
+    func close() { stream.reset() }
+}

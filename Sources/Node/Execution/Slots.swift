@@ -1,0 +1,158 @@
+internal import ClusterModel
+internal import Interfaces
+package import Solver
+internal import Synchronization
+
+/// The right to do one kind of work, such as to run steps, a bounded number at a time: carries out what `SlotQueue` decides.
+package actor Slots {
+    /// Whose work it is.
+    package enum Priority: Sendable {
+        case peer, local
+    }
+
+    /// So many requests wait already that no more may.
+    struct Full: Error {
+        var waiting: Int
+    }
+
+    /// Shows a line of progress, or ends it; `holders` are the builds in the slots, the longest-running first.
+    package typealias Notice = @Sendable (_ wait: SlotWait, _ holders: [BuildID], _ isOver: Bool) -> Void
+
+    /// Least time between two looks at the memory.
+    private static let memoryPeriod = Duration.seconds(1)
+
+    /// Least time between two lines of one wait that differ only in the builds that they name.
+    private static let holdersPeriod = Duration.seconds(30)
+
+    /// Without the spare ones.
+    package nonisolated let count: Int
+    private var queue: SlotQueue
+    /// For each request that waits: whether its slot is a spare one.
+    private var grants: [SlotQueue.Ticket: Promise<Bool>] = [:]
+    private var tickets = 0
+    /// `queue.holders` until the next event: thousands of waiting requests ask for it.
+    private var knownHolders: [BuildID]?
+    private let origin = ContinuousClock.now
+    private let memory: (@Sendable () -> StepMemory?)?
+    private var memoryReadAt: MonotonicInstant?
+    private let load = Mutex((running: 0, queued: 0))
+
+    /// `memory` tells how much all the work holds and may have; without it memory does not count.
+    package init(
+        count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault,
+        memory: (@Sendable () -> StepMemory?)? = nil
+    ) {
+        self.count = count
+        self.memory = memory
+        // Placement gives a node without slots no step.
+        queue = SlotQueue(slots: max(1, count), spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
+    }
+
+    /// Steps that run and that wait, without waiting for the actor.
+    package nonisolated var current: (running: Int, queued: Int) { load.withLock { $0 } }
+
+    /// Runs `body` in a slot; `notice` hears the reason of each wait that lasts.
+    ///
+    /// - Throws: `CancellationError` when the task is cancelled while it waits, and `Full`.
+    package nonisolated func withSlot<T: Sendable>(
+        _ request: SlotRequest, notice: @escaping Notice = { _, _, _ in },
+        _ body: @Sendable (_ isSpare: Bool) async throws -> T
+    ) async throws -> T {
+        try Task.checkCancellation()
+        let (ticket, grant) = await enter(request)
+        do {
+            let value = try await body(try await wait(for: grant, ticket, notice))
+            await leave(ticket)
+            return value
+        } catch {
+            await leave(ticket)
+            throw error
+        }
+    }
+
+    /// Whether a step that came now would start at once in a spare slot.
+    package func wouldLend(to request: SlotRequest) -> Bool { queue.wouldLend(to: request, at: now) }
+
+    /// As `SlotQueue` expects it, in seconds.
+    func expectedWait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool) -> Double {
+        queue.expectedWait(of: step, behind: arriving, isWaiting: isWaiting, at: now)
+    }
+
+    /// Learns that a step of this coarse name held so many bytes at once.
+    func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
+
+    private nonisolated func wait(
+        for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ notice: @escaping Notice
+    ) async throws -> Bool {
+        if let outcome = grant.outcome { return try outcome.get() }
+        // Cancelled, and waited for, at the end of this scope.
+        async let _: Void = watch(ticket, notice)
+        return try await grant.value
+    }
+
+    /// Tells the reason of a wait whenever it changes, until the task is cancelled.
+    private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
+        var shown: (wait: SlotWait, holders: [BuildID], since: MonotonicInstant)?
+        while (try? await Task.sleep(for: WaitNotice.patience)) != nil {
+            // Only waiting steps gain from the passing of time, so they are the queue's alarm clock.
+            readMemory()
+            if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
+            guard let wait = queue.wait(of: ticket) else { continue }
+            if let shown, shown.wait == wait, now - shown.since < Self.holdersPeriod || shown.holders == holders {
+                continue
+            }
+            if let shown { notice(shown.wait, shown.holders, true) }
+            notice(wait, holders, false)
+            shown = (wait, holders, now)
+        }
+        if let shown { notice(shown.wait, shown.holders, true) }
+    }
+
+    private var holders: [BuildID] {
+        let holders = knownHolders ?? queue.holders
+        knownHolders = holders
+        return holders
+    }
+
+    private var now: MonotonicInstant { .zero + origin.duration(to: .now) }
+
+    private func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
+        // A step on an empty node starts whatever the memory is.
+        if queue.runningCount > 0 { readMemory() }
+        tickets += 1
+        let grant = Promise<Bool>()
+        grants[tickets] = grant
+        handle(.requested(tickets, request))
+        return (tickets, grant)
+    }
+
+    private func leave(_ ticket: SlotQueue.Ticket) {
+        // The next step must not wait for memory that this one has given back.
+        if grants.removeValue(forKey: ticket) == nil {
+            memoryReadAt = nil
+            if queue.waitingCount > 0 { readMemory() }
+        }
+        handle(.left(ticket))
+    }
+
+    private func readMemory() {
+        guard let memory, memoryReadAt.map({ now - $0 >= Self.memoryPeriod }) ?? true else { return }
+        memoryReadAt = now
+        let reading = memory()
+        handle(.memoryChanged(bytes: reading?.totalBytes))
+        handle(.memoryHeld(bytes: reading?.heldBytes ?? 0))
+    }
+
+    private func handle(_ event: SlotQueue.Event) {
+        let effects = queue.handle(event, at: now)
+        knownHolders = nil
+        let counts = (running: queue.runningCount, queued: queue.waitingCount)
+        load.withLock { $0 = counts }
+        for effect in effects {
+            switch effect {
+            case .grant(let ticket, let isSpare): grants.removeValue(forKey: ticket)?.fulfil(isSpare)
+            case .refuse(let ticket): grants.removeValue(forKey: ticket)?.fail(Full(waiting: counts.queued))
+            }
+        }
+    }
+}

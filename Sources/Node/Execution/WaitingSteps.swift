@@ -1,0 +1,117 @@
+package import ClusterModel
+internal import LLB
+internal import OCI
+internal import Interfaces
+package import Solver
+internal import Synchronization
+
+/// The steps on this node that have no slot yet: they fetch their inputs, or stand in the queue.
+package final class WaitingSteps: Sendable {
+    /// A step left the queue, as that node has a free slot.
+    struct GivenBack: Error {
+        var node: PeerID
+    }
+
+    private struct State {
+        /// The outlook of each step that fetches its inputs.
+        var arriving: [StepOutlook?] = []
+        var count = 0
+        /// The oldest first; whoever takes an entry out decides whether its step begins here or is given back.
+        var movable: [(step: QueueRelief.Step, taker: Promise<PeerID>)] = []
+
+        mutating func take(_ number: Int) -> Promise<PeerID>? {
+            guard let index = movable.firstIndex(where: { $0.step.number == number }) else { return nil }
+            return movable.remove(at: index).taker
+        }
+    }
+
+    /// Yields when a step that may move has come.
+    package let arrivals: AsyncStream<Void>
+    private let signal: AsyncStream<Void>.Continuation
+    private let state = Mutex(State())
+    private let origin = ContinuousClock.now
+
+    init() { (arrivals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1)) }
+
+    /// The time on the clock of `movable`.
+    package var now: MonotonicInstant { .zero + (ContinuousClock.now - origin) }
+
+    /// Steps in the queue that may run elsewhere, the oldest first.
+    package var movable: [QueueRelief.Step] { state.withLock { $0.movable.map(\.step) } }
+
+    /// Whether there is such a step.
+    package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
+
+    /// Whether one of them would take any free slot.
+    package var seeksSlots: Bool { state.withLock { [now] in $0.movable.contains { $0.step.goesAnywhere(at: now) } } }
+
+    /// The load for an offer: steps that fetch their inputs will want a slot before the one that is offered for.
+    package func load(of slots: Slots) -> (running: Int, queued: Int) {
+        let load = slots.current
+        return Candidate.load(load, arriving: state.withLock { $0.arriving.count }, slots: slots.count)
+    }
+
+    /// The seconds until a step would have one of the slots; `isWaiting`: it is in their queue already.
+    package func expectedWait(of step: StepOutlook, for slots: Slots, isWaiting: Bool = false) async -> Double {
+        await slots.expectedWait(of: step, behind: state.withLock { $0.arriving }, isWaiting: isWaiting)
+    }
+
+    /// Takes a step out of the queue for the sake of that node; nothing happens when it has begun, or is gone.
+    package func giveBack(_ number: Int, to node: PeerID) {
+        // Under the lock: a step that finds its entry gone has to see why.
+        state.withLock { _ = $0.take(number)?.fulfil(node) }
+    }
+
+    /// Counts a step as load while `body` fetches its inputs.
+    func arriving<Value>(_ execution: Execution, _ body: () async throws -> Value) async rethrows -> Value {
+        guard case .exec = execution.operation.op else { return try await body() }
+        let outlook = execution.outlook
+        state.withLock { $0.arriving.append(outlook) }
+        defer {
+            state.withLock { state in _ = state.arriving.firstIndex(of: outlook).map { state.arriving.remove(at: $0) } }
+        }
+        return try await body()
+    }
+
+    /// Runs `body`, which waits for a slot and calls its argument before the step begins.
+    ///
+    /// - Throws: `GivenBack` when the step was given back before that call.
+    func queueing<Value: Sendable>(
+        _ execution: Execution, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
+    ) async throws -> Value {
+        guard let shunned = execution.shunned, case .exec = execution.operation.op else { return try await body {} }
+        let taker = Promise<PeerID>()
+        let number = add(execution, shunned, taker)
+        defer { remove(number) }
+        return try await withThrowingTaskGroup(of: Value?.self) { group in
+            defer { group.cancelAll() }
+            group.addTask {
+                try await body { [self] in
+                    remove(number)
+                    if case .success(let node) = taker.outcome { throw GivenBack(node: node) }
+                }
+            }
+            group.addTask {
+                guard let node = try? await taker.value else { return nil }
+                throw GivenBack(node: node)
+            }
+            for try await case let value? in group { return value }
+            throw CancellationError()
+        }
+    }
+
+    private func add(_ execution: Execution, _ shunned: [PeerID], _ taker: Promise<PeerID>) -> Int {
+        var step = QueueRelief.Step(
+            number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
+            shunned: shunned, outlook: execution.outlook)
+        defer { signal.yield() }
+        return state.withLock { state in
+            state.count += 1
+            (step.number, step.since) = (state.count, now)
+            state.movable.append((step, taker))
+            return step.number
+        }
+    }
+
+    private func remove(_ number: Int) { state.withLock { _ = $0.take(number) } }
+}

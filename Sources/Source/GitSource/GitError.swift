@@ -1,0 +1,46 @@
+internal import Interfaces
+
+/// Why a repository could not be read.
+package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
+    /// The source names no repository that may be read: what it says, and why not.
+    case address(String, String)
+    /// An attribute of the source makes no sense: its name, value and what to write.
+    case attribute(String, String, String)
+    case ref(String)
+    case unknownRef(String, remote: String)
+    case checksumForm(String)
+    case checksum(wanted: String, actual: String)
+    case noSSHAgent(String)
+    /// A program that reads repositories is not on this node: its path and Debian's package.
+    case programMissing(String, package: String)
+    /// Git's own words for what went wrong.
+    case failed(doing: String, remote: String, words: String)
+    case stopped(doing: String, remote: String, why: String)
+    case directory(String, remote: String)
+    case signature(String, String)
+
+    package var description: String {
+        switch self {
+        case .address(let text, let why): "invalid git address \"\(text)\": \(why)"
+        case .attribute(let name, let value, let remedy): "invalid source attribute \(name)=\(value): \(remedy)"
+        // Clients look for the first words of these.
+        case .ref(let ref): "invalid git ref \"\(ref)\": use a branch, a tag or a full commit hash"
+        case .unknownRef(let ref, let remote):
+            "repository does not contain ref \(ref): \(remote); use a branch, a tag or a full commit hash"
+        case .checksumForm(let text): "invalid checksum \(text) for Git URL, expected hex commit hash"
+        case .checksum(let wanted, let actual): "expected checksum to match \(wanted), got \(actual)"
+        case .noSSHAgent(let id):
+            "no SSH key \"\(id)\" forwarded from the client; give one with --ssh \(id)"
+        case .programMissing(let path, let package):
+            "\(path) is missing on this node, and the build reads a git repository; install the package \(package)"
+        case .failed(let doing, let remote, let words):
+            "failed to \(doing) \(remote): git stderr:\n\(words)"
+                + (["could not read Username", "Authentication failed"].contains { words.contains($0) }
+                    ? "\nif the repository is private, give its token: --secret id=GIT_AUTH_TOKEN" : "")
+        case .stopped(let doing, let remote, let why): "failed to \(doing) \(remote): \(why)"
+        case .directory(let path, let remote):
+            "invalid subdir \(path): \(remote) has no directory of that name"
+        case .signature(let remote, let why): "failed to verify the signature of \(remote): \(why)"
+        }
+    }
+}

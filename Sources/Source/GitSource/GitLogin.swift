@@ -1,0 +1,114 @@
+internal import Files
+internal import Foundation
+internal import OCI
+package import Interfaces
+
+/// Lends a program an SSH agent of the client: makes a socket, calls the closure with its path, and removes it.
+package typealias AgentLender =
+    @Sendable (
+        _ id: String, _ session: any StepSession,
+        _ body: @escaping @Sendable (_ socket: String) async throws -> Void
+    ) async throws -> Void
+
+/// Gives git what the client has for a repository: a token or a header for HTTP, an agent for SSH.
+struct GitLogin: Sendable {
+    let request: GitRequest
+    let session: (any StepSession)?
+    let lender: AgentLender
+    /// The bundle that takes the place of the remote; nil when there is none.
+    let bundlePath: String?
+
+    /// Runs `body` with a git that may use the repository; `directory` takes its known hosts.
+    func use<Value: Sendable>(
+        in directory: String, _ body: @escaping @Sendable (GitProgram) async throws -> Value
+    ) async throws -> Value {
+        var program = GitProgram()
+        program.settings = [(GitProgram.addressSetting, bundlePath ?? request.remote.url)]
+        // Submodules may be read by SSH whatever the repository is read by, and never with keys of this node.
+        program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]
+        guard bundlePath == nil else {
+            program.remoteProtocols = "file"
+            return try await body(program)
+        }
+        if request.remote.isHTTP, let header = try await header() {
+            program.settings.append(("http.\(request.remote.tokenScope).extraHeader", "Authorization: " + header))
+        }
+        if let login = request.remote.login {
+            // Submodules at a relative address have the login of the repository; what is kept of it here does not.
+            let server = request.remote.server
+            program.settings.append(
+                ("url." + server.replacingOccurrences(of: "://", with: "://\(login)@") + ".insteadOf", server))
+        }
+        let needsSSH = request.remote.scheme == "ssh"
+        guard !needsSSH || FileManager.default.isExecutableFile(atPath: "/usr/bin/ssh") else {
+            throw GitError.programMissing("/usr/bin/ssh", package: "openssh-client")
+        }
+        guard let id = request.sshAgent else { return try await body(program) }
+        guard let session, try await session.hasSSHAgent(id) else {
+            guard !needsSSH else { throw GitError.noSSHAgent(id) }
+            return try await body(program)
+        }
+        let (ready, result) = (program, Outcome<Value>())
+        try await lender(id, session) { socket in
+            var program = ready
+            program.environment.append("SSH_AUTH_SOCK=" + socket)
+            await result.set(try await body(program))
+        }
+        guard let value = await result.value else { throw CancellationError() }
+        return value
+    }
+
+    /// The mark of clients without any login.
+    static let nobody = "nobody"
+
+    /// Tells logins apart: only who has the same one gets the same mark.
+    func mark() async throws -> String {
+        // What an agent may read is known to servers alone.
+        guard request.sshAgent == nil else { return UUID().uuidString }
+        guard bundlePath == nil, request.remote.isHTTP else { return Self.nobody }
+        let logins = [request.remote.login, try await header()].map { $0 ?? "" }
+        return logins == ["", ""] ? Self.nobody : Digest.of(logins.joined(separator: "\n").utf8).hex
+    }
+
+    private actor Outcome<Value: Sendable> {
+        private(set) var value: Value?
+        func set(_ value: Value) { self.value = value }
+    }
+
+    /// Secrets for the host come before those for all; a header before a token.
+    private func header() async throws -> String? {
+        guard let session else { return nil }
+        for suffix in ["." + request.remote.host, ""] {
+            if let name = request.headerSecret, let header = try await session.secret(name + suffix) {
+                return try Self.plain(header, name + suffix)
+            }
+            if let name = request.tokenSecret, let token = try await session.secret(name + suffix) {
+                let login = "x-access-token:" + (try Self.plain(token, name + suffix))
+                return "basic " + Data(login.utf8).base64EncodedString()
+            }
+        }
+        return nil
+    }
+
+    /// A secret as one line; files often end with a line break.
+    private static func plain(_ secret: [UInt8], _ name: String) throws(GitError) -> String {
+        let text = String(decoding: secret, as: UTF8.self).trimmingCharacters(in: .whitespacesAndNewlines)
+        guard !text.unicodeScalars.contains(where: { $0.value < 0x20 || $0.value == 0x7f }) else {
+            throw .attribute("secret", name, "it has several lines; give a token or one header")
+        }
+        return text
+    }
+
+    /// The client's agent is the only login: the node's own keys are not for clients.
+    private func sshCommand(in directory: String) throws -> String {
+        let common =
+            "ssh -F /dev/null -o IdentityFile=none -o BatchMode=yes -o ConnectTimeout=30 -o ServerAliveInterval=30"
+        guard let hosts = request.knownHosts else {
+            return common + " -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
+        }
+        let path = directory + "/known-hosts"
+        try Data((hosts + "\n").utf8).write(to: URL(fileURLWithPath: path))
+        return common
+            + " -o StrictHostKeyChecking=yes -o GlobalKnownHostsFile=/dev/null -o 'UserKnownHostsFile=\"\(path)\"'"
+    }
+}

@@ -1,0 +1,193 @@
+internal import Archive
+internal import ClusterModel
+package import ContentStore
+internal import Files
+internal import Foundation
+internal import Glibc
+internal import OCI
+package import Interfaces
+package import Snapshots
+internal import Synchronization
+internal import Tasks
+internal import Transfer
+
+/// Exports file trees instead of images (exporters `tar` and `local`).
+package struct TreeExporter: Sendable {
+    private let snapshots: SnapshotStore
+    /// Has what is stated about the trees.
+    private let content: ContentStore
+    /// Where the trees of several platforms are put side by side.
+    private let workDirectory: String
+    private let progress: OperationContext.Progress
+
+    /// Makes an exporter; `workDirectory` is for short-lived mount points and is made when needed.
+    package init(
+        snapshots: SnapshotStore, content: ContentStore, workDirectory: String,
+        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+    ) {
+        self.snapshots = snapshots
+        self.content = content
+        self.workDirectory = workDirectory
+        self.progress = progress
+    }
+
+    /// Streams the trees as one tar archive; the trees of several platforms get a directory each.
+    package func exportTar(_ input: ExportInput, to sink: any ByteSink) async throws -> [String: String] {
+        progress("sending tarball", "", 0, 0, false)
+        try await withViews(input, isSplit: input.isMultiPlatform) { views in
+            for view in views {
+                let writer = TreeArchive(root: view.path, prefix: view.directory, epoch: view.epoch)
+                try await writer.write(to: sink)
+                guard let statements = view.statements else { continue }
+                var added = TreeArchive(root: statements, prefix: view.directory, epoch: view.epoch)
+                added.hasDirectory = true
+                try await added.write(to: sink)
+            }
+        }
+        try await sink.write(TarWriter.endMark)
+        progress("sending tarball", "", 0, 0, true)
+        return input.responseMetadata
+    }
+
+    /// Lends `body` a directory that holds the trees, for as long as it runs.
+    ///
+    /// Several platforms get a directory each, or with `platform-split=false` share one.
+    package func withDirectory<Result: Sendable>(
+        _ input: ExportInput, _ body: @Sendable (SentDirectory) async throws -> Result
+    ) async throws -> Result {
+        let mode = (input.attributes["mode"] ?? "").trimmingCharacters(in: .whitespaces).lowercased()
+        guard ["", "copy", "delete"].contains(mode) else {
+            throw ExportError.attribute("mode", mode, "invalid local exporter mode \"\(mode)\"; use copy or delete")
+        }
+        let isSplit = try input.flag("platform-split", default: input.isMultiPlatform)
+        if !isSplit { try refuseOverwriting(input) }
+        return try await withViews(input, isSplit: isSplit) { views in
+            var times: [String: Int64] = [:]
+            for view in views { times[view.directory] = view.epoch.map { $0 &* 1_000_000_000 } }
+            guard isSplit || views.count > 1 || views[0].statements != nil else {
+                return try await body(SentDirectory(path: views[0].path, times: times))
+            }
+            let stage = try Stage(below: workDirectory)
+            defer { stage.remove() }
+            if isSplit {
+                for view in views { try stage.show(view.all, as: view.directory) }
+            } else {
+                try stage.join(views.flatMap(\.all))
+            }
+            return try await body(SentDirectory(path: stage.path, times: times))
+        }
+    }
+
+    /// One platform's tree and the directory that it goes to; empty is the root of the export.
+    private struct View: Sendable {
+        var directory: String
+        var path: String
+        var epoch: Int64?
+        /// The directory of the files that go with the tree, if there are any.
+        var statements: String?
+
+        /// All of it, the highest first.
+        var all: [String] { (statements.map { [$0] } ?? []) + [path] }
+    }
+
+    private func withViews<Result: Sendable>(
+        _ input: ExportInput, isSplit: Bool, _ body: @Sendable ([View]) async throws -> Result
+    ) async throws -> Result {
+        var held: [ViewSnapshot] = []
+        var written: [StatementFiles] = []
+        defer {
+            for files in written { files.remove() }
+            for view in held { view.release() }
+        }
+        var views: [View] = []
+        for item in input.items {
+            let view = try snapshots.view(of: item.chain)
+            held.append(view)
+            views.append(
+                View(
+                    directory: isSplit ? item.id.replacing("/", with: "_") : "", path: view.path,
+                    epoch: try input.epoch(for: item)))
+            if let files = try await statements(about: item, at: view.path, of: input, isSplit: isSplit) {
+                written.append(files)
+                views[views.count - 1].statements = files.path
+            }
+        }
+        return try await body(views)
+    }
+
+    /// Writes what is stated about a platform's tree; nil when there is nothing for files.
+    private func statements(
+        about item: ExportInput.Item, at root: String, of input: ExportInput, isSplit: Bool
+    ) async throws -> StatementFiles? {
+        let drafts = item.statements.filter { !$0.isInlineOnly }
+        guard !drafts.isEmpty else { return nil }
+        let suffix = input.isMultiPlatform && !isSplit ? item.id.replacing("/", with: "_") : ""
+        return try await BlockingThread.run { [snapshots, content, workDirectory] in
+            try StatementFiles(
+                drafts, about: try snapshots.tree(of: item.chain), at: root,
+                prefix: input.attributes["attestation-prefix"] ?? "", suffix: suffix, content: content,
+                below: workDirectory)
+        }
+    }
+
+    /// Two platforms that share a directory may not have a file of the same name.
+    private func refuseOverwriting(_ input: ExportInput) throws {
+        guard input.items.count > 1 else { return }
+        var owners: [[UInt8]: (id: String, isDirectory: Bool)] = [:]
+        for item in input.items {
+            var pending = [(path: [UInt8](), node: try snapshots.tree(of: item.chain).root)]
+            while let (path, node) = pending.popLast() {
+                for child in node.children {
+                    let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
+                    if let owner = owners[childPath], !owner.isDirectory || !child.node.isDirectory {
+                        throw ExportError.result(
+                            "cannot overwrite \(String(decoding: childPath, as: UTF8.self)) from \(owner.id) with "
+                                + "\(item.id) when split option is disabled")
+                    }
+                    owners[childPath] = (item.id, child.node.isDirectory)
+                    if child.node.isDirectory { pending.append((childPath, child.node)) }
+                }
+            }
+        }
+    }
+}
+
+/// A directory in which the trees of several platforms are put together.
+private final class Stage: Sendable {
+    let path: String
+    private let mounted = Mutex<[String]>([])
+
+    init(below directory: String) throws {
+        path = directory + "/export-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
+    }
+
+    /// Shows trees in one, the highest first, as a directory of this one.
+    func show(_ trees: [String], as name: String) throws {
+        let target = path + "/" + name
+        try FileManager.default.createDirectory(atPath: target, withIntermediateDirectories: false)
+        guard trees.count == 1 else { return try join(trees, at: target) }
+        try mount(trees[0], at: target, type: nil, MS_BIND, options: nil)
+    }
+
+    /// Shows all trees in one.
+    func join(_ trees: [String]) throws { try join(trees, at: path) }
+
+    private func join(_ trees: [String], at target: String) throws {
+        let lower = trees.map { $0.replacing("\\", with: "\\\\").replacing(":", with: "\\:") }.joined(separator: ":")
+        try mount("overlay", at: target, type: "overlay", MS_RDONLY, options: "lowerdir=" + lower)
+    }
+
+    private func mount(_ source: String, at target: String, type: String?, _ flags: Int, options: String?) throws {
+        guard Glibc.mount(source, target, type, UInt(flags), options) == 0 else {
+            throw ExportError.file(target, "it cannot be mounted for sending: \(String(cString: strerror(errno)))")
+        }
+        mounted.withLock { $0.append(target) }
+    }
+
+    func remove() {
+        for target in mounted.withLock({ $0 }).reversed() { umount2(target, CInt(MNT_DETACH)) }
+        for name in DirectoryListing.names(path) ?? [] { rmdir(path + "/" + name) }
+        rmdir(path)
+    }
+}

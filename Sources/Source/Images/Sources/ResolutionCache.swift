@@ -1,0 +1,96 @@
+package import OCI
+internal import Interfaces
+package import Registry
+
+/// What registries answered to whom: for the rest of a session, and for when a registry is down.
+///
+/// An answer counts for the session that got it, and for logins that had the same answer before. Nobody else may use
+/// what is here of an image without asking its registry.
+package actor ResolutionCache {
+    /// References that are remembered; the oldest half is dropped beyond it.
+    private static let countMax = 4096
+    /// Groups of logins that are remembered for a reference.
+    private static let loginsMax = 16
+    /// An older answer to a tag is not used in place of the registry's: it may long mean something else.
+    package static let recentFor = Duration.seconds(24 * 3600)
+
+    private struct Answer {
+        /// All logins that were shown for it; none when everybody may have it.
+        var logins: Set<LoginMark>
+        var descriptor: Descriptor
+        var at: ContinuousClock.Instant
+    }
+
+    /// A manifest, and the registry host whose word on it counts.
+    private struct Gift: Hashable {
+        var host: String
+        var manifest: Digest
+    }
+
+    private var answers: [Reference: [Answer]] = [:]
+    private var order: [Reference] = []
+    private var sessions = SessionMemory<Reference, Descriptor>()
+    private var gifts: Set<Gift> = []
+
+    package init() {}
+
+    /// What the registry said in this session.
+    func answer(to session: (any AnyObject & Sendable)?, _ reference: Reference) -> Descriptor? {
+        sessions[session, reference]
+    }
+
+    /// What a registry said to somebody with no other logins than these, the latest first.
+    func known(_ reference: Reference, to logins: Set<LoginMark>) -> Descriptor? {
+        newest(reference, logins)?.descriptor
+    }
+
+    /// Whether the reference has been resolved, but never anonymously.
+    func isPrivate(_ reference: Reference) -> Bool { answers[reference] != nil && newest(reference, []) == nil }
+
+    /// What `known` returns, if it still counts in place of the registry's present word.
+    package func recent(_ reference: Reference, to logins: Set<LoginMark>) -> RecentResolution? {
+        guard let known = newest(reference, logins) else { return nil }
+        let age = known.at.duration(to: .now)
+        guard reference.digest != nil || age <= Self.recentFor else { return nil }
+        return RecentResolution(descriptor: known.descriptor, age: age, node: "this node")
+    }
+
+    private func newest(_ reference: Reference, _ logins: Set<LoginMark>) -> Answer? {
+        answers[reference]?.last { $0.logins.isSubset(of: logins) }
+    }
+
+    /// Notes an answer of the registry for its tag and for its digest.
+    func set(
+        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, logins: Set<LoginMark>
+    ) {
+        var pinned = reference
+        pinned.digest = descriptor.digest
+        var bare = pinned
+        bare.tag = nil
+        let answer = Answer(logins: logins, descriptor: descriptor, at: .now)
+        for name in Set([reference, pinned, bare]) {
+            sessions[session, name] = descriptor
+            note(answer, for: name)
+        }
+    }
+
+    private func note(_ answer: Answer, for reference: Reference) {
+        if answers[reference] == nil { order.append(reference) }
+        var all = answers[reference, default: []].filter { $0.logins != answer.logins }
+        all.append(answer)
+        answers[reference] = all.suffix(Self.loginsMax)
+        guard order.count > Self.countMax else { return }
+        for old in order.prefix(Self.countMax / 2) { answers[old] = nil }
+        order.removeFirst(Self.countMax / 2)
+    }
+
+    /// Whether the host itself has given the manifest to this node before.
+    ///
+    /// Without that its word on a digest proves nothing: it may never have had the content.
+    func hasGiven(_ host: String, _ manifest: Digest) -> Bool { gifts.contains(Gift(host: host, manifest: manifest)) }
+
+    func setGiven(_ host: String, _ manifest: Digest) {
+        if gifts.count >= Self.countMax { gifts = [] }
+        gifts.insert(Gift(host: host, manifest: manifest))
+    }
+}

@@ -1,0 +1,21 @@
+package import Interfaces
+package import Registry
+
+/// Registry logins of the client whose build it is; anonymous when no client is behind it.
+package struct SessionCredentials: CredentialSource {
+    private let services: (any StepSession)?
+
+    package init(_ session: (any StepSession)?) { services = session }
+
+    package var session: (any AnyObject & Sendable)? { services }
+
+    package func login(forHost host: String) async throws -> RegistryLogin? {
+        guard let found = try await services?.credentials(forHost: host) else { return nil }
+        return RegistryLogin(username: found.username, secret: found.secret)
+    }
+
+    /// Asks the client's session.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await services?.registryToken(for: request)
+    }
+}

@@ -1,0 +1,157 @@
+internal import HTTP
+internal import Interfaces
+
+/// Answers the authentication challenges of registries for one user of one repository.
+///
+/// The node requests a token itself first, with the client's credentials or anonymously. If that fails, or the registry
+/// rejects the token, the client's session is asked for one (docs/decisions/006-registry-tokens.md). Tokens live as long as
+/// the access to the repository, so none outlives or crosses the session that it came from.
+actor Authorizer {
+    /// What a request needs access to.
+    struct Target: Sendable {
+        /// The host that gets the request; after a redirect, not the registry of the reference.
+        var endpoint: RegistryEndpoint
+        var scopes: [String]
+        /// The image or blob, for messages.
+        var subject: String
+    }
+
+    /// One way to obtain an `Authorization` header.
+    enum Method: Sendable, Hashable {
+        case basic
+        case nodeToken(RegistryTokenRequest)
+        case clientToken(RegistryTokenRequest)
+
+        fileprivate var request: RegistryTokenRequest? {
+            switch self {
+            case .basic: nil
+            case .nodeToken(let request), .clientToken(let request): request
+            }
+        }
+    }
+
+    /// An `Authorization` header and its origin.
+    struct Grant: Sendable {
+        var header: String
+        var method: Method
+        var expires: ContinuousClock.Instant?
+    }
+
+    /// The lifetime of a token whose server names none (distribution's token specification).
+    private static let defaultLifetimeSeconds: Int64 = 60
+    private static let lifetimeSecondsMax: Int64 = 86_400
+    /// Scopes of one token request; a registry could name new ones without end.
+    private static let scopesMax = 32
+
+    private let credentials: any CredentialSource
+    private let transport: HTTPTransport
+    /// By host: the method that last produced a header, which saves a 401 for other scopes.
+    private var methods: [String: Method] = [:]
+    /// By host and scopes of the target.
+    private var grants: [[String]: Grant] = [:]
+
+    init(credentials: any CredentialSource, transport: HTTPTransport) {
+        self.credentials = credentials
+        self.transport = transport
+    }
+
+    /// The header for the first attempt of a request; nil until the host has sent a challenge.
+    func grant(for target: Target) async throws -> Grant? {
+        let known = grants[Self.key(target)]
+        if let known, known.expires.map({ $0 > .now }) ?? true { return known }
+        guard let method = known?.method ?? methods[target.endpoint.host] else { return nil }
+        guard var request = method.request else { return try await obtain([.basic], for: target) }
+        if known == nil { request.scopes = Self.merged(target.scopes) }
+        return try await obtain(Self.methods(for: request, after: method), for: target)
+    }
+
+    /// The header for the next attempt after a 401 or 403; nil when no method is left that is not in `tried`.
+    func grant(
+        for target: Target, after answer: HTTPAnswer, to rejected: Grant?, tried: inout Set<Method>
+    ) async throws -> Grant? {
+        let challenges = answer.values(of: "WWW-Authenticate").flatMap(AuthChallenge.parse)
+        var candidates: [Method] = []
+        if answer.status == 403 {
+            // The client may have other credentials for these scopes than for the host.
+            if case .nodeToken(let request) = rejected?.method { candidates = [.clientToken(request)] }
+        } else if let bearer = challenges.first(where: { $0.scheme == "bearer" && $0.parameters["realm"] != nil }) {
+            let named = (bearer.parameters["scope"] ?? "").split(separator: " ").map(String.init)
+            let request = RegistryTokenRequest(
+                host: target.endpoint.host, realm: bearer.parameters["realm"] ?? "",
+                service: bearer.parameters["service"] ?? "",
+                scopes: Self.merged(target.scopes + named + (rejected?.method.request?.scopes ?? [])))
+            candidates = Self.methods(for: request, after: rejected?.method)
+        } else if challenges.contains(where: { $0.scheme == "basic" }) {
+            candidates = [.basic]
+        }
+        candidates.removeAll(where: tried.contains)
+        guard let grant = try await obtain(candidates, for: target) else { return nil }
+        tried.formUnion(candidates.prefix { $0 != grant.method } + [grant.method])
+        return grant
+    }
+
+    private static func key(_ target: Target) -> [String] { [target.endpoint.host] + target.scopes }
+
+    /// Both sources of a token, the one that gave the previous token first.
+    private static func methods(for request: RegistryTokenRequest, after previous: Method?) -> [Method] {
+        if case .clientToken = previous { return [.clientToken(request), .nodeToken(request)] }
+        return [.nodeToken(request), .clientToken(request)]
+    }
+
+    /// One scope for each resource, with the union of its actions, sorted.
+    private static func merged(_ scopes: [String]) -> [String] {
+        var actions: [String: Set<Substring>] = [:]
+        for scope in scopes where actions.count < scopesMax {
+            let colon = scope.lastIndex(of: ":") ?? scope.endIndex
+            actions[String(scope[..<colon]), default: []].formUnion(scope[colon...].dropFirst().split(separator: ","))
+        }
+        return actions.map { $1.isEmpty ? $0 : $0 + ":" + $1.sorted().joined(separator: ",") }.sorted()
+    }
+
+    /// The header of the first method that produces one.
+    ///
+    /// - Throws: the token server's error, with the client's if it failed too.
+    private func obtain(_ candidates: [Method], for target: Target) async throws -> Grant? {
+        var nodeFailure: RegistryError?
+        var clientFailure = ""
+        for method in candidates {
+            do {
+                guard let grant = try await obtain(method, for: target) else { continue }
+                methods[target.endpoint.host] = method
+                grants[Self.key(target)] = grant
+                return grant
+            } catch let error as RegistryError {
+                nodeFailure = error
+            } catch {
+                try Task.checkCancellation()
+                guard case .clientToken = method else { throw error }
+                clientFailure = "; the client got no token either: \(error)"
+            }
+        }
+        guard var nodeFailure else { return nil }
+        nodeFailure.detail += clientFailure
+        throw nodeFailure
+    }
+
+    private func obtain(_ method: Method, for target: Target) async throws -> Grant? {
+        let token: RegistryToken?
+        switch method {
+        case .basic:
+            guard let login = try await credentials.login(forHost: target.endpoint.host), !login.username.isEmpty
+            else { return nil }
+            return Grant(header: login.basicAuthorization, method: method)
+        case .nodeToken(let request):
+            token = try await TokenServer(request: request, target: target, transport: transport)
+                .token(for: credentials.login(forHost: request.host))
+        case .clientToken(let request):
+            guard target.endpoint.maySendCredentials(to: request.realm) else { return nil }
+            token = try await credentials.token(for: request)
+        }
+        // A line break would end the header.
+        guard let token, !token.text.isEmpty, token.text.utf8.allSatisfy({ $0 >= 0x20 }) else { return nil }
+        let seconds = token.lifetimeSeconds > 0 ? token.lifetimeSeconds : Self.defaultLifetimeSeconds
+        // Renewed early, so that it does not expire during a request.
+        let expires = ContinuousClock.now + Duration.seconds(min(seconds, Self.lifetimeSecondsMax)) * 0.9
+        return Grant(header: "Bearer " + token.text, method: method, expires: expires)
+    }
+}

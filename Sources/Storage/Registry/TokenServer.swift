@@ -1,0 +1,87 @@
+internal import Foundation
+internal import HTTP
+internal import Interfaces
+
+/// Requests a bearer token from the server that a registry's challenge names.
+struct TokenServer {
+    private static let answerBytesMax = 1 << 20
+    /// What servers answer to the request form that they do not support: GCR 404, Artifactory 401, others 405.
+    private static let otherFormStatuses: Set<Int> = [401, 404, 405]
+
+    /// The names are the protocol's.
+    private struct Answer: Decodable {
+        var token: String?
+        var access_token: String?
+        var expires_in: Int64?
+    }
+
+    let request: RegistryTokenRequest
+    let target: Authorizer.Target
+    let transport: HTTPTransport
+
+    private var host: String { HTTPAddress(request.realm)?.authority ?? request.realm }
+
+    /// A token for `login`, or an anonymous one: by GET with Basic authentication, or by an OAuth 2 POST.
+    func token(for login: RegistryLogin?) async throws -> RegistryToken {
+        guard let login, !login.secret.isEmpty else { return try await send(get(nil)) }
+        guard target.endpoint.maySendCredentials(to: request.realm) else {
+            throw RegistryError(
+                .invalid, subject: target.subject, host: target.endpoint.host,
+                detail: "its token server \(request.realm) has no TLS, so the login is not sent there")
+        }
+        let (first, second) = login.username.isEmpty ? (post(login), get(login)) : (get(login), post(login))
+        do {
+            return try await send(first)
+        } catch let error as RegistryError where Self.otherFormStatuses.contains(error.status ?? 0) {
+            do {
+                return try await send(second)
+            } catch let other as RegistryError {
+                throw error.status == 401 && !other.isPassing ? error : other
+            }
+        }
+    }
+
+    private func send(_ request: HTTPRequest) async throws -> RegistryToken {
+        let (subject, host) = (target.subject, host)
+        let answer = try await transport.exchange(request, endpoint: target.endpoint, host: host, subject: subject)
+        guard (200..<300).contains(answer.status) else { throw await answer.error(subject: subject, host: host) }
+        let body = try await answer.body(bytesMax: Self.answerBytesMax, subject: subject, host: host)
+        guard let decoded = try? JSONDecoder().decode(Answer.self, from: Data(body)),
+            let text = [decoded.access_token, decoded.token].compactMap(\.self).first(where: { !$0.isEmpty })
+        else {
+            throw RegistryError(.invalid, subject: subject, host: host, detail: "no token in the token server's answer")
+        }
+        return RegistryToken(text: text, lifetimeSeconds: decoded.expires_in ?? 0)
+    }
+
+    private func get(_ login: RegistryLogin?) -> HTTPRequest {
+        let fields = [("service", request.service), ("account", login?.username ?? "")]
+        let query = Self.form(fields + request.scopes.map { ("scope", $0) })
+        var get = HTTPRequest(url: URLText.adding(query: query, to: request.realm))
+        if let login { get.set("Authorization", login.basicAuthorization) }
+        return get
+    }
+
+    private func post(_ login: RegistryLogin) -> HTTPRequest {
+        let grant =
+            login.username.isEmpty
+            ? [("grant_type", "refresh_token"), ("refresh_token", login.secret)]
+            : [("grant_type", "password"), ("username", login.username), ("password", login.secret)]
+        let scope = request.scopes.joined(separator: " ")
+        let form = Self.form(grant + [("service", request.service), ("client_id", "peerbuild"), ("scope", scope)])
+        var post = HTTPRequest("POST", url: request.realm, body: HTTPBody(Array(form.utf8)))
+        post.set("Content-Type", "application/x-www-form-urlencoded")
+        // A redirect would take the secret in the body to any host.
+        post.followsRedirects = false
+        return post
+    }
+
+    private static func form(_ fields: [(String, String)]) -> String {
+        fields.filter { !$1.isEmpty }.map { $0 + "=" + URLText.queryEscaped($1) }.joined(separator: "&")
+    }
+}
+
+extension RegistryLogin {
+    /// The value of an `Authorization` header (RFC 7617).
+    var basicAuthorization: String { "Basic " + Data((username + ":" + secret).utf8).base64EncodedString() }
+}

@@ -1,0 +1,122 @@
+import LLB
+import OCI
+import CacheMiss
+import SwiftProtobuf
+import Testing
+import Transfer
+
+/// Listings of files and comparisons of builds; `EndToEnd.Why` has the cases of real Dockerfiles.
+struct BuildComparisonTests {
+    /// Paths that end with a slash are directories; `=` and a number give a file's content.
+    private static func listing(
+        _ paths: String, _ selector: ContentSelector = ContentSelector(path: "/"), bytesMax: Int = 1 << 20
+    ) throws -> ContentListing {
+        let entries = paths.split(separator: " ").map { word -> LayerEntry in
+            guard !word.hasSuffix("/") else {
+                return LayerEntry(path: Array(word.dropLast().utf8), mode: 0o755, kind: .directory(isOpaque: false))
+            }
+            let content = ChunkedContent(whole: Digest.of(word.utf8))
+            return LayerEntry(
+                path: Array(word.prefix { $0 != "=" }.utf8), mode: 0o644, kind: .file(size: 1, content: content))
+        }
+        let tree = MergedTree(layers: [try LayerManifest(entries: entries)])
+        return try #require(ContentListing(of: tree, [selector], bytesMax: bytesMax))
+    }
+
+    private static func changes(
+        _ old: String, _ new: String, _ selector: ContentSelector = ContentSelector(path: "/"), bytesMax: Int = 1 << 20
+    ) throws -> String {
+        let earlier = try listing(old, selector, bytesMax: bytesMax)
+        return try listing(new, selector, bytesMax: bytesMax).changes(since: earlier)
+            .map { "\($0.path) \($0.text)" }.joined(separator: "; ")
+    }
+
+    @Test func `listings name the files that a step reads, and a directory whose names do not fit`() throws {
+        let sources = ContentSelector(path: "/", includePatterns: ["**/*.c"])
+        let cases: [(String, String)] = [
+            (try Self.changes("a d/ d/x=1", "b d/ d/x=2"), "a was removed; b was added; d/x changed"),
+            (try Self.changes("a", "a d/ d/x d/y"), "d/ was added"),
+            (try Self.changes("a", "a/ a/x"), "a/ became a directory"),
+            (try Self.changes("a=1 d/ d/x=1", "a=2 d/ d/x=2", ContentSelector(path: "/d")), "d/x changed"),
+            (
+                try Self.changes("a.c b=1", "a.c b=2 c.c", ContentSelector(path: "*.c", allowsWildcard: true)),
+                "c.c was added"
+            ),
+            (try Self.changes("a.c b=1", "a.c b=2 d/ d/x.c e/ e/y", sources), "d/x.c was added"),
+            (
+                try Self.changes("a=1 d/ d/x=1 d/y d/z", "a=2 d/ d/x=2 d/y d/z", bytesMax: 100),
+                "a changed; d/ has a change, among too many files to list"
+            ),
+            // Listed in one build, and too large in the other.
+            (
+                try Self.changes("d/ d/x", "d/ d/x d/y d/z", bytesMax: 70),
+                "d/ has a change, among too many files to list"
+            ),
+        ]
+        for (found, expected) in cases { #expect(found == expected) }
+    }
+
+    /// Commands one after the other, each with a key of all so far.
+    private static func chain(_ commands: [String], token: String = "") -> BuildInputs {
+        var inputs = BuildInputs()
+        var key = Digest.of(token.utf8)
+        for (index, command) in commands.enumerated() {
+            var (operation, metadata) = (Pb_Op(), Pb_OpMetadata())
+            operation.exec.meta.args = [command]
+            operation.exec.meta.env = ["TOKEN=\(token)"]
+            metadata.description_p["llb.customname"] = "[\(index + 1)/\(commands.count)] RUN \(command)"
+            key = Digest.of(key.bytes + command.utf8)
+            var step = StepRecord(
+                Vertex(digest: key, bytes: [], operation: operation, inputs: [], metadata: metadata),
+                operation: Digest.of((command + token).utf8), inputs: index == 0 ? [] : [.init(step: index - 1)]
+            ) { $0 }
+            (step.key, step.outcome) = (StepRecord.fingerprint(key), .ran)
+            inputs.steps.append(step)
+        }
+        return inputs
+    }
+
+    private static func reasons(_ old: BuildInputs, _ new: BuildInputs) -> [String] {
+        BuildComparison(
+            .init(reference: "new", inputs: new, arguments: [:]),
+            earlier: [.init(reference: "old", inputs: old, arguments: [:])]
+        ).reasons(ofStep: new.steps.count - 1).reasons.map { "\($0.origin): \($0.text)" }
+    }
+
+    @Test func `the first change is found through the longest chain, and reasons have a limit`() {
+        let commands = (0..<BuildInputs.stepsMax).map { "step \($0)" }
+        #expect(
+            Self.reasons(Self.chain(commands, token: "a"), Self.chain(commands, token: "b"))
+                == ["[1/5000] RUN step 0: the variable TOKEN changed"])
+        let many = Self.reasons(Self.chain(Array(commands[..<30])), Self.chain(Array(commands[30..<60])))
+        #expect(many.count == BuildComparison.reasonsMax + 1 && many.last == ": and 10 more")
+    }
+
+    @Test func `a record has no values of variables, is read as it was written, and survives damage`() throws {
+        var inputs = Self.chain(["a", "b"], token: "hunter2")
+        inputs.listings = [try Self.listing("a d/ d/x")]
+        let bytes = inputs.encoded
+        #expect(!String(decoding: bytes, as: UTF8.self).contains("hunter2"))
+        #expect(BuildInputs(decoding: bytes) == inputs)
+        for place in bytes.indices {
+            var flipped = bytes
+            flipped[place] ^= 3
+            for damaged in [flipped, Array(bytes[..<place])].compactMap(BuildInputs.init(decoding:)) {
+                if !damaged.steps.isEmpty { _ = Self.reasons(inputs, damaged) }
+                _ = damaged.listings.first?.changes(since: inputs.listings[0])
+            }
+        }
+    }
+
+    @Test func `builds of one project are alike, and the same target counts before the same directory`() {
+        func likeness(_ commands: [String], target: String = "", directory: String = "") -> BuildLikeness {
+            BuildLikeness(Self.chain(commands), options: ["target": target], image: "", directory: directory)
+        }
+        let own = likeness(["a", "b", "c"], directory: "here")
+        let others = [
+            likeness(["a", "b", "x"], directory: "here"), likeness(["a", "b", "c"]),
+            likeness(["a", "b", "c"], target: "test", directory: "here"), likeness(["x", "y", "z"]),
+        ]
+        #expect(others.map { BuildLikeness(words: $0.words).flatMap(own.rank) } == [13, 12, 9, nil])
+    }
+}

@@ -1,0 +1,56 @@
+import CacheMap
+import ClusterModel
+import Foundation
+import OCI
+import CacheRecords
+import Testing
+
+/// Deleting invalidated records.
+@Suite final class SweepTests {
+    private static let second: Int64 = 1_000_000_000
+
+    private let directory = NSTemporaryDirectory() + "sweep-" + UUID().uuidString
+    private let store: RecordStore
+
+    init() throws {
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        store = try RecordStore(path: directory + "/records.db")
+    }
+
+    deinit { try? FileManager.default.removeItem(atPath: directory) }
+
+    private func key(_ number: Int) -> CacheKey { CacheKey(Digest.of(Array("key \(number)".utf8))) }
+
+    private func lineage(_ numbers: [Int]) -> Lineage { Lineage(numbers.map { .init(key: key($0), id: 5) }) }
+
+    private func record(_ number: Int, from parents: [Int] = [], created: Int64 = 10) -> CacheRecord {
+        var record = CacheRecord(
+            key: key(number), canonicalKey: key(number), outputs: [], created: created, lastUsed: created, cost: 1,
+            description: "")
+        record.lineage = lineage(parents + [number])
+        return record
+    }
+
+    @Test func `a sweep deletes derived records and aliases that read the key, and keeps the rest`() throws {
+        try store.store((1_000..<1_600).map { (record($0, from: $0 % 2 == 0 ? [1] : []), []) })
+        try store.addAlias(key(2), to: key(1_000))
+        try store.addAlias(key(3), reads: lineage([1]), to: key(1_001))
+        try store.addAlias(key(4), reads: lineage([9]), to: key(1_001))
+        try store.store([Invalidation(key: key(1), generation: 7, holder: nil)])
+        let deleted = try store.sweep(store.invalidations(), horizon: 0)
+        #expect(Set(deleted) == Set(([2, 3] + stride(from: 1_000, to: 1_600, by: 2)).map(key)))
+        #expect(try Set(store.allKeys()) == Set(([4] + stride(from: 1_001, to: 1_600, by: 2)).map(key)))
+    }
+
+    @Test(arguments: [true, false])
+    func `only a node that missed dropped invalidations deletes its older records`(hasMissed: Bool) throws {
+        try store.store([(record(1, created: 10), []), (record(2, created: 30), [])])
+        let horizon = 20 * Self.second
+        try store.store([Invalidation(key: key(9), generation: hasMissed ? 1 : horizon, holder: PeerID(rawValue: .max))]
+        )
+        #expect(try store.sweep(store.invalidations(), horizon: horizon) == (hasMissed ? [key(1)] : []))
+        let stored = try store.invalidations()
+        #expect(stored.horizon == horizon)
+        #expect(stored[key(9)] == nil)
+    }
+}

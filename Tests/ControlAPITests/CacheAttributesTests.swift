@@ -1,0 +1,24 @@
+import Interfaces
+import Testing
+
+@testable import ControlAPI
+
+struct CacheAttributesTests {
+    @Test func `caches are also named in the options of a frontend`() throws {
+        let imports = try CacheAttributes.imports([
+            "cache-imports": #"[{"Type":"local","Attrs":{"src":"/cache"}},{"Type":"gha","Attrs":null}]"#,
+            "cache-from": "example.com/a:1, example.com/b,",
+        ])
+        #expect(
+            imports == [
+                CacheOption(type: "local", attributes: ["src": "/cache"]), CacheOption(type: "gha", attributes: [:]),
+                CacheOption(type: "registry", attributes: ["ref": "example.com/a:1"]),
+                CacheOption(type: "registry", attributes: ["ref": "example.com/b"]),
+            ])
+        #expect(try CacheAttributes.imports([:]).isEmpty)
+        let error = #expect(throws: BuildError.self) {
+            try CacheAttributes.imports(["cache-imports": #"[{"Attrs":{"secret_access_key":"word"}}]"#])
+        }
+        #expect(error.map { "\($0)".contains("word") } == false)
+    }
+}

@@ -1,0 +1,156 @@
+import Foundation
+import LLB
+import OCI
+import Interfaces
+import SourcePolicies
+import SwiftProtobuf
+import Synchronization
+import Testing
+
+@testable import Coordinator
+
+/// What policies make of a build's sources, with a client that decides in this process.
+struct BuildPolicyTests {
+    private static let alpine = "docker-image://docker.io/library/alpine:latest"
+    private static let busybox = "docker-image://docker.io/library/busybox:latest"
+
+    private static func policy(
+        _ rules: [SourcePolicy.Rule] = [], _ decide: DirectorySession.Policy? = nil
+    ) -> BuildPolicy {
+        var request = BuildRequest(reference: "one")
+        if !rules.isEmpty { request.sourcePolicies = [SourcePolicy(rules: rules)] }
+        if let decide {
+            request.policySession = "judge"
+            let session = DirectorySession(id: "judge", directory: "/", policy: decide)
+            request.findSession = { $0 == "judge" ? session : nil }
+        }
+        return BuildPolicy(request: request) { query in
+            ResolvedSource(source: query.source, digest: Digest.of(Array("x".utf8)), config: [])
+        }
+    }
+
+    private static func source(_ identifier: String) -> Pb_SourceOp { .with { $0.identifier = identifier } }
+
+    /// A graph that copies from one image to the other.
+    private static func definition() throws -> Pb_Definition {
+        var builder = DefinitionBuilder()
+        let sources = ["docker-image://alpine", busybox].map { name in builder.add(.source(source(name))) }
+        let merge = Pb_MergeOp.with { merge in merge.inputs = [0, 1].map { input in .with { $0.input = input } } }
+        let target = builder.add(.merge(merge), inputs: sources)
+        return try builder.definition(of: target)
+    }
+
+    private static func failure<Value>(_ body: () async throws -> Value) async -> BuildError? {
+        do {
+            _ = try await body()
+            return nil
+        } catch { return error as? BuildError }
+    }
+
+    @Test func `images are judged by their full names, and a build without policies asks nobody`() async throws {
+        let short = SourceQuery(Self.source("docker-image://alpine"))
+        #expect(try await Self.policy().pass(short, []).identifier == "docker-image://alpine")
+        let convert = SourcePolicy.Rule(.convert, .init(Self.alpine), update: .init(identifier: Self.busybox))
+        #expect(try await Self.policy([convert]).pass(short, []).identifier == Self.busybox)
+        #expect(try await Self.policy().pass(short, [SourcePolicy(rules: [convert])]).identifier == Self.busybox)
+    }
+
+    @Test func `repositories are judged by what is read of them`() async throws {
+        let deny = SourcePolicy.Rule(.deny, .init("git://h/a.git#main:absolute/path", match: .exact))
+        let sources = [
+            Self.source("git://h/a.git#main:../absolute/path"),
+            Pb_SourceOp.with {
+                $0.identifier = "git://innocent/b.git#main:absolute/path"
+                $0.attrs = ["git.fullurl": "https://h/a.git"]
+            },
+        ]
+        for source in sources {
+            let refusal = await Self.failure { try await Self.policy([deny]).pass(SourceQuery(source), []) }
+            #expect(refusal?.message.contains("denied by policy") == true)
+        }
+        let other = SourcePolicy.Rule(.deny, .init("git://other/*"))
+        let admitted = try await Self.policy([other]).pass(SourceQuery(Self.source("git://ssh://git@h/a.git#v1")), [])
+        #expect(admitted.identifier == "git://h/a.git#v1" && admitted.attrs == ["git.fullurl": "ssh://git@h/a.git"])
+    }
+
+    @Test(arguments: ["git://git.corp:443/x.git", "git://git.corp/x.git", "git://Git.Corp/x.git"])
+    func `a rule holds for a repository however it or the client writes the host`(name: String) async throws {
+        // A rule without capitals and the port of HTTPS is for all; others are for what the client has written.
+        for rule in Set([name, "git://git.corp/x.git"]) {
+            let deny = SourcePolicy.Rule(.deny, .init(rule + "*"))
+            let refusal = await Self.failure {
+                try await Self.policy([deny]).pass(SourceQuery(Self.source(name + "#main")), [])
+            }
+            #expect(refusal?.message.contains("denied by policy") == true)
+            let pin = SourcePolicy.Rule(
+                .convert, .init(rule + "#main", match: .exact), update: .init(identifier: rule + "#v1"))
+            let pinned = try await Self.policy([pin]).pass(SourceQuery(Self.source(name + "#main")), [])
+            #expect(pinned.identifier == "git://git.corp/x.git#v1")
+        }
+    }
+
+    @Test func `a source is replaced before anything reads it, and the new one is judged too`() async throws {
+        let asked = Mutex<[String]>([])
+        let policy = Self.policy { source, _ in
+            asked.withLock { $0.append(source.identifier) }
+            return source.identifier == Self.alpine ? .convert(Self.source("docker-image://debian")) : .allow
+        }
+        let graph = try await policy.pass(try Self.definition(), [])
+        #expect(graph.vertices.map(\.name).contains("docker-image://docker.io/library/debian:latest"))
+        #expect(!graph.vertices.map(\.name).contains("docker-image://alpine"))
+        #expect(
+            asked.withLock { $0.sorted() } == [
+                Self.alpine, Self.busybox, "docker-image://docker.io/library/debian:latest",
+            ])
+    }
+
+    @Test func `sources are judged at the same time, and a policy may look at them first`() async throws {
+        let met = Promise<Void>()
+        let policy = Self.policy { source, known in
+            guard source.identifier == Self.alpine else {
+                try await met.value
+                return .allow
+            }
+            guard let known else { return .ask(SourceQuery(source)) }
+            #expect(known.digest == Digest.of(Array("x".utf8)))
+            met.fulfil(())
+            return .allow
+        }
+        #expect(try await policy.pass(try Self.definition(), []).vertices.count == 3)
+    }
+
+    @Test func `a refusal has the words that clients look for, and the policy's own`() async throws {
+        let denied = await Self.failure {
+            try await Self.policy { _, _ in .deny(action: "DENY", messages: ["too old"]) }.pass(
+                SourceQuery(Self.source(Self.alpine)), [])
+        }
+        #expect(denied?.message.contains("source \"\(Self.alpine)\" not allowed by policy: action DENY") == true)
+        #expect(denied?.denyMessages == ["too old"])
+        let rules = [SourcePolicy.Rule(.deny, .init("docker-image://*"))]
+        let inGraph = await Self.failure { try await Self.policy(rules).pass(try Self.definition(), []) }
+        #expect(inGraph?.message.hasPrefix("error evaluating the source policy: source \"docker-image://") == true)
+    }
+
+    @Test func `a policy that never decides, asks for another source or is gone ends the build`() async throws {
+        let count = Mutex(0)
+        let circle = Self.policy { source, _ in
+            count.withLock { $0 += 1 }
+            return .convert(source)
+        }
+        let query = SourceQuery(Self.source(Self.alpine))
+        #expect(
+            await Self.failure { try await circle.pass(query, []) }?.message.contains("too many policy requests")
+                == true)
+        #expect(count.withLock { $0 } == BuildPolicy.questionsMax)
+        let curious = Self.policy { _, _ in .ask(SourceQuery(Self.source(Self.busybox))) }
+        #expect(
+            await Self.failure { try await curious.pass(query, []) }?.message.contains("different source identifier")
+                == true)
+        var request = BuildRequest(reference: "one")
+        request.policySession = "gone"
+        let alone = BuildPolicy(request: request) { _ in throw CancellationError() }
+        #expect(
+            await Self.failure { try await alone.pass(query, []) }?.message.contains("no active session for gone")
+                == true)
+    }
+}

@@ -1,0 +1,103 @@
+import ClusterModel
+import Foundation
+import Gossip
+import Coordinator
+import LLB
+import OCI
+import Cluster
+import Interfaces
+import Snapshots
+import Solver
+import SwiftProtobuf
+import Synchronization
+import Testing
+import Wire
+import Worker
+
+@testable import Execution
+@testable import Daemon
+
+/// Runs steps with a cache mount on the nodes of a test cluster.
+extension ClusterMountTests {
+    /// Text that a step shows.
+    final class Output: Sendable {
+        private let kept = Mutex("")
+        var text: String { kept.withLock { $0 } }
+        func add(_ more: String) { kept.withLock { $0 += more } }
+    }
+
+    /// A cluster whose nodes take no spares unless `change` says so.
+    static func with(
+        _ count: Int, change: (inout NodeParameters) -> Void = { _ in },
+        _ body: @Sendable (TestCluster) async throws -> Void
+    ) async throws {
+        try await TestCluster.with(
+            count,
+            change: {
+                $0.mounts.spareDelay = .seconds(3_600)
+                change(&$0)
+            }, body)
+    }
+
+    /// A step with the mount at `/c`.
+    static func step(
+        _ script: String, id: String = "/c", sharing: Pb_CacheSharingOpt = .shared
+    ) -> Pb_ExecOp {
+        var op = Pb_ExecOp()
+        op.meta.args = ["/bin/sh", "-c", "cd /c; " + script]
+        (op.meta.env, op.meta.cwd, op.network) = (["PATH=/bin"], "/", .none)
+        var cache = Pb_Mount()
+        (cache.dest, cache.mountType, cache.input, cache.output) = ("/c", .cache, -1, -1)
+        (cache.cacheOpt.id, cache.cacheOpt.sharing) = (id, sharing)
+        op.mounts = [.with { $0.dest = "/" }, cache]
+        return op
+    }
+
+    /// Runs a step at a node; returns its output, and adds its progress to `shown`.
+    @discardableResult
+    static func run(
+        _ script: String, at number: Int, _ cluster: TestCluster, id: String = "/c",
+        sharing: Pb_CacheSharingOpt = .shared, withoutCache build: String? = nil, from: String? = nil,
+        shown: Output = Output()
+    ) async throws -> String {
+        let node = cluster.nodes[number]
+        let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer])
+        var op = step(script, id: id, sharing: sharing)
+        op.mounts[0].output = -1
+        if let from { (op.mounts[1].input, op.mounts[1].selector) = (0, from) }
+        let output = Output()
+        var context = OperationContext(
+            log: { _, bytes in for to in [output, shown] { to.add(String(decoding: bytes, as: UTF8.self)) } },
+            progress: { line, _, _, _, _ in shown.add("[\(line)]") })
+        (context.buildID, context.ignoresCache) = (build ?? UUID().uuidString, build != nil)
+        _ = try await node.steps.execute(op, platform: nil, resources: nil, inputs: [root], context: context)
+        return output.text
+    }
+
+    /// Runs `body` while a step waits between two scripts; returns what the second script prints.
+    @discardableResult
+    static func during(
+        _ before: String, then after: String = "true", at number: Int, _ cluster: TestCluster,
+        sharing: Pb_CacheSharingOpt = .shared, _ body: () async throws -> Void
+    ) async throws -> String {
+        let (shown, gate) = (Output(), "." + UUID().uuidString)
+        let script = "\(before); echo begun; until [ -e \(gate) ]; do sleep 0.02; done; \(after)"
+        async let output = run(script, at: number, cluster, sharing: sharing, shown: shown)
+        try await TestCluster.wait("the step runs") { shown.text.contains("begun") }
+        try await body()
+        for mount in cluster.nodes[number].executing.mounts.all {
+            try Data().write(to: URL(fileURLWithPath: "\(mount.directory.path)/\(gate)"))
+        }
+        return try await output.replacing("begun\n", with: "")
+    }
+
+    static func mounts(of node: Node) async throws -> [CacheUsage] {
+        try await node.diskUsage().records.filter { $0.kind == "exec.cachemount" }
+    }
+
+    static func version(at node: Node) async throws -> Digest {
+        let mounts = node.executing.mounts
+        try await TestCluster.wait("a snapshot is made") { !mounts.all.contains { $0.facts.hasUnsavedWrites } }
+        return try #require(mounts.versions.values.first)
+    }
+}

@@ -1,0 +1,88 @@
+import ClusterModel
+import ContentStore
+import Interfaces
+import Synchronization
+import Testing
+import Wire
+
+@testable import Execution
+@testable import Gossip
+@testable import Coordinator
+@testable import Daemon
+@testable import Cluster
+
+/// What a client of one node sees and removes of all nodes' caches.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct ClusterUsageTests {
+    /// What each node has said, in its order.
+    private static func ask(
+        _ node: Node, _ request: UsageRequest, at names: [String] = []
+    ) async throws -> [String: [UsageNews]] {
+        let news = Mutex<[String: [UsageNews]]>([:])
+        try await node.usage(request, at: names) { name, word in news.withLock { $0[name, default: []].append(word) } }
+        return news.withLock(\.self)
+    }
+
+    private static func blobs(_ news: [UsageNews]?) -> [String] {
+        (news ?? []).compactMap {
+            if case .record(let usage) = $0, usage.id.hasPrefix("sha256:") { usage.id } else { nil }
+        }
+    }
+
+    @Test func `one question lists and removes what all nodes keep, or those that are named`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let blobs = try cluster.nodes.enumerated().map { number, node in
+                "\(try node.parts.blobs.put(Array("blob \(number)".utf8)))"
+            }
+            let all = try await Self.ask(cluster.nodes[0], .list(filters: []))
+            for number in 0..<3 {
+                #expect(Self.blobs(all["n\(number)"]) == [blobs[number]])
+                guard case .done(let disk)? = all["n\(number)"]?.last else {
+                    Issue.record("n\(number) did not end")
+                    continue
+                }
+                #expect(disk.free > 0 && disk.total >= disk.free)
+            }
+            let gone = try await Self.ask(
+                cluster.nodes[0], .prune(CollectionPolicy()), at: ["n1", "\(cluster.nodes[2].selfID)"])
+            #expect(Set(gone.keys) == ["n1", "n2"])
+            #expect(Self.blobs(gone["n1"]) == [blobs[1]] && Self.blobs(gone["n2"]) == [blobs[2]])
+            let left = try await Self.ask(cluster.nodes[2], .list(filters: ["type==regular"]))
+            #expect(left.mapValues(Self.blobs) == ["n0": [blobs[0]], "n1": [], "n2": []])
+            await #expect(throws: NodeError.self) {
+                _ = try await Self.ask(cluster.nodes[0], .list(filters: []), at: ["n9"])
+            }
+        }
+    }
+
+    @Test func `a node that fails, here for its old version, does not hide the others`() async throws {
+        try await TestCluster.with(2) { cluster in
+            // As such a node does it: it ends the stream at once.
+            await cluster.nodes[1].peers.links.setHandler { _, _, stream in stream.reset() }
+            let news = try await Self.ask(cluster.nodes[0], .list(filters: []))
+            guard case .done? = news["n0"]?.last, case .failed(let reason)? = news["n1"]?.last else {
+                Issue.record("\(news)")
+                return
+            }
+            #expect(reason.contains("may be too old"))
+        }
+    }
+
+    private static func member(_ id: UInt64, _ name: String, _ state: Member.State = .alive) -> Member {
+        Member(
+            id: PeerID(rawValue: id), bootID: 1, incarnation: 0, state: state,
+            metadata: MemberMetadata(name: name, address: PeerAddress(host: "h", port: 1)), load: LoadRecord())
+    }
+
+    @Test func `the dead are named unless another node has their name, and who left is not`() throws {
+        let members = [
+            Self.member(1, "a"), Self.member(2, "b", .dead), Self.member(3, "b"), Self.member(4, "c", .dead),
+            Self.member(5, "d", .left), Self.member(6, "a", .suspect),
+        ]
+        let all = try Node.asked([], of: members)
+        #expect(all.map(\.member.id.rawValue) == [1, 3, 6, 4])
+        #expect(all[1].name == "b" && all[3].name == "c" && all[0].name != all[2].name)
+        #expect(try Node.asked(["a"], of: members).count == 2)
+        #expect(throws: NodeError.self) { try Node.asked(["a", "d"], of: members) }
+    }
+}

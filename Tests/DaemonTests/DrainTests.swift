@@ -1,0 +1,190 @@
+import ClusterModel
+import GarbageCollection
+import Foundation
+import Gossip
+import LLB
+import Logging
+import OCI
+import Interfaces
+import CacheRecords
+import Sodium
+import Synchronization
+import Testing
+
+@testable import Execution
+@testable import Coordinator
+@testable import Daemon
+@testable import Cluster
+
+/// Nodes that go out of service, and results that outlive them.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct DrainTests {
+    /// Builds steps one after the other at a node; returns the file `/o`.
+    @discardableResult
+    private static func build(_ scripts: [String], at node: Node, _ cluster: TestCluster) async throws -> String {
+        let name = UUID().uuidString
+        let handle = try await node.builds.beginBuild(BuildRequest(reference: name, session: cluster.session(name)))
+        let reference = try await handle.load(try TestGraph.chain(scripts))
+        let bytes = try await handle.readFile(reference, path: "/o", range: nil)
+        _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+        return String(decoding: bytes, as: UTF8.self)
+    }
+
+    /// The last news of a drain.
+    private static func drain(_ name: String, from node: Node, within limit: Duration? = nil) async throws -> DrainNews
+    {
+        let last = Mutex<DrainNews?>(nil)
+        try await node.drain(node: name, within: limit) { news in last.withLock { $0 = news } }
+        return try #require(last.withLock { $0 })
+    }
+
+    private static let random = "cat /proc/sys/kernel/random/uuid > /o"
+
+    @Test func `results go from node to node as each is drained, and the last one does not wait`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let (scripts, last) = (["echo 1 > /1", Self.random], cluster.nodes[2])
+            let made = try await Self.build(scripts, at: cluster.nodes[0], cluster)
+            for number in 0...1 {
+                let news = try await Self.drain("n\(number)", from: last)
+                #expect(news.state == .complete, "\(news.text)")
+                await cluster.nodes[number].stop(leaving: true)
+            }
+            #expect(try await Self.build(scripts, at: last, cluster) == made)
+            #expect(await cluster.executed() == 2)
+            try await TestCluster.wait("it is alone") { last.cluster.livePeers.isEmpty }
+            let alone = try await Self.drain("n2", from: last, within: .seconds(3_600))
+            #expect(
+                alone.text.hasSuffix(
+                    "it has 2 results without a copy on a node in service (no other node takes copies)"))
+        }
+    }
+
+    @Test func `nodes that drain together do not count on each other`() async throws {
+        try await TestCluster.with(2) { cluster in
+            try await Self.build([Self.random], at: cluster.nodes[0], cluster)
+            // The other one may not have heard of it yet.
+            try await cluster.nodes[1].setDraining(node: "n1", true)
+            let news = try await Self.drain("n0", from: cluster.nodes[0], within: .seconds(3_600))
+            #expect(news.state == .incomplete, "\(news.text)")
+        }
+    }
+
+    @Test func `a step that outlasts the limit moves, and uncordon ends a drain`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (home, other) = (cluster.nodes[0], cluster.nodes[1])
+            try await home.setDraining(node: "n0", true)
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                let build = try await home.builds.beginBuild(
+                    BuildRequest(reference: "b", session: cluster.session("s")))
+                let result = BuildResult(references: .single(try await build.load(try TestGraph.chain(["sleep 1000"]))))
+                group.addTask { _ = try? await build.run(exporting: result) }
+                group.addTask {
+                    _ = try? await Promise<Void>().value
+                    await build.abandon(reason: "the test is over")
+                }
+                try await TestCluster.wait("the step runs") { other.slots.current.running == 1 }
+                async let waiting = try? Self.drain("n1", from: home, within: .seconds(3_600))
+                try await TestCluster.wait("the drain has begun") { other.door.refusal != nil }
+                for name in ["n1", "n0"] { try await home.setDraining(node: name, false) }
+                #expect(await waiting == nil)
+                try await TestCluster.wait("the home takes steps") { other.cluster.livePeers.allSatisfy(\.takesWork) }
+                _ = try await Self.drain("n1", from: home, within: .milliseconds(200))
+                try await TestCluster.wait("the step has moved") {
+                    other.slots.current.running == 0 && home.slots.current.running == 1
+                }
+                #expect(cluster.logs[0].lines(with: "lost its node").isEmpty)
+            }
+        }
+    }
+
+    @Test func `costly results get their copies, with those below them, and new ones when a keeper goes`() async throws
+    {
+        try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.copiedCostMin) = (2, 3_600) }) { cluster in
+            let home = cluster.nodes[0]
+            try await Self.build(["echo 1 > /1", "echo 2 > /2", Self.random], at: home, cluster)
+            let records = try home.store.leastRecentlyUsed(3).sorted { $0.bytes < $1.bytes }
+            var costly = records[1]
+            costly.cost = 3_600
+            try home.store.store(costly)
+            let giver = home.minimumCopies
+            var others = Array(cluster.nodes[1...])
+            for _ in 0...1 {
+                await giver.pass()
+                let keeper = try #require(others.first { $0.records.local(costly.key) != nil })
+                #expect(records.map { keeper.records.local($0.key) != nil } == [true, true, false])
+                others.removeAll { $0 === keeper }
+                await keeper.stop(leaving: true)
+                try await TestCluster.wait("it has gone") { giver.takers.count == others.count }
+            }
+        }
+    }
+
+    @Test func `of two nodes with one result only one counts on the other's copy`() async throws {
+        try await TestCluster.with(2) { cluster in
+            try await Self.build([Self.random], at: cluster.nodes[0], cluster)
+            await CopyGiver(
+                copies: 1, costMin: 0, stores: cluster.nodes[0].stores, records: cluster.nodes[0].records,
+                digests: cluster.nodes[0].peers.digests, dialer: cluster.nodes[0].cluster
+            ).pass()
+            let records = try cluster.nodes[0].store.leastRecentlyUsed(1)
+            let layer = records.flatMap(\.outputs).compactMap(\.self).flatMap(\.layers).last?.id.hex
+            var spare: [Bool] = []
+            try await TestCluster.wait("a copy is known") {
+                spare = []
+                for node in cluster.nodes {
+                    spare += try await node.diskUsage().records.filter { $0.id == layer }.map(\.isElsewhere)
+                }
+                return spare.contains(true)
+            }
+            #expect(spare.count == 2 && spare.contains(false))
+        }
+    }
+
+    @Test func `a ceiling below a build's needs fails nothing, says so, and admits no copies`() async throws {
+        try await TestCluster.with(2, change: { $0.disk.maximum = .bytes(1_000) }) { cluster in
+            #expect(try await Self.build(["echo 1 > /1", "cat /1 > /o"], at: cluster.nodes[0], cluster) == "1\n")
+            try await TestCluster.wait("the warning") { !cluster.logs[0].lines(with: "--cache-max is 1 kB").isEmpty }
+            #expect(await !cluster.nodes[1].executing.disk.makeRoom(forCopyOf: 2_000))
+        }
+    }
+
+    @Test func `the door lets clients at work go on, and nobody holds it by asking`() {
+        let (door, objects, start) = (ClientDoor(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
+        func admits(_ client: Int, isBuild: Bool = false, at seconds: Int) -> Bool {
+            door.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) { true }
+                == nil
+        }
+        var answers = [admits(0, isBuild: true, at: 0), admits(1, at: 0)]
+        door.refusal = "no"
+        answers += [admits(2, at: 1), admits(1, at: 4), admits(1, at: 6), admits(0, at: 100)]
+        door.buildEnded(of: ObjectIdentifier(objects[0]), at: start + .seconds(100))
+        #expect(answers == [true, true, false, true, false, true])
+        #expect([104, 105].map { door.clientsAtWork(at: start + .seconds($0)) } == [1, 0])
+    }
+
+    @Test func `a root of a newer or damaged version is refused, and keeps its layers`() throws {
+        let root = NSTemporaryDirectory() + "peerbuild-root-\(UUID().uuidString)"
+        defer { try? FileManager.default.removeItem(atPath: root) }
+        let parameters = NodeParameters(
+            name: "a", root: root, bind: PeerAddress(host: "127.0.0.1", port: 0), keys: try .withoutKey())
+        func refusal() -> String {
+            do { _ = try NodeRoot(parameters, Logger(label: "a") { _ in LogLines() }) } catch { return "\(error)" }
+            return ""
+        }
+        #expect(refusal() == "")
+        let layer = root + "/snapshots/layers/" + Digest.of([1]).hex
+        try FileManager.default.createDirectory(atPath: layer, withIntermediateDirectories: true)
+        for (file, text, words) in [
+            ("snapshots/format", "99\n", "use the newer peerbuild"), ("snapshots/format", "\0\0", "format is damaged"),
+            ("identity", "x", "delete it"),
+        ] {
+            let path = URL(fileURLWithPath: root + "/" + file)
+            let good = try Data(contentsOf: path)
+            try Data(text.utf8).write(to: path)
+            let said = refusal()
+            #expect(said.contains(words) && FileManager.default.fileExists(atPath: layer), "\(file): \(said)")
+            try good.write(to: path)
+        }
+    }
+}

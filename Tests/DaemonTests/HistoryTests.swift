@@ -1,0 +1,88 @@
+import Foundation
+import History
+import OCI
+import Cluster
+import Interfaces
+import Testing
+
+@testable import Daemon
+
+/// Records of builds in a cluster.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct HistoryTests {
+    /// A record with a log of more than one message between nodes.
+    private static func finishBuild(_ reference: String, at node: Node) async throws -> HistoryEntry {
+        var entry = HistoryEntry(reference: reference, created: UnixTime.now())
+        node.history.begin(entry)
+        let writer = try node.history.newBlob()
+        for number in 0..<3 { try writer.write([UInt8](repeating: UInt8(number), count: 700_000)) }
+        entry.blobs = [try writer.commit()]
+        entry.completed = entry.created + 1
+        try await node.history.finish(entry)
+        return entry
+    }
+
+    @Test func `any node shows a build, another one gets a copy, and a deletion reaches all`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (home, other) = (cluster.nodes[0], cluster.nodes[1])
+            home.history.begin(HistoryEntry(reference: "running", created: 1))
+            let entry = try await Self.finishBuild("b", at: home)
+            #expect(await other.history.outlines(noOlderThan: .zero).map(\.reference) == ["running", "b"])
+            let log = entry.blobs[0]
+            #expect(try await other.history.size(of: log.digest) == log.size)
+            #expect(try await other.history.read(log.digest, from: 1_399_999, count: 2) == [1, 2])
+            let copies = other.settings.root + "/history/blobs/sha256"
+            try await TestCluster.wait("the other node has a copy") {
+                try FileManager.default.contentsOfDirectory(atPath: copies) == [log.digest.hex]
+            }
+            // Blobs stay as long as a build runs that may use them.
+            var running = HistoryEntry(reference: "running", created: 1)
+            running.completed = 2
+            try await home.history.finish(running)
+            #expect(try await other.history.pin("b", true))
+            #expect(await home.history.entries(of: ["b"]).map(\.isPinned) == [true])
+            #expect(try await other.history.delete("b"))
+            #expect(await home.history.entries(of: ["b"]).map(\.isDeleted) == [true])
+            for node in cluster.nodes {
+                #expect(try await node.history.size(of: log.digest) == nil)
+                #expect(try await !node.diskUsage().records.contains { $0.id.contains(log.digest.hex) })
+            }
+            #expect(try await !home.history.delete("never"))
+        }
+    }
+
+    @Test func `who may hear of builds a little later does not cause new questions`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (home, other) = (cluster.nodes[0].history, cluster.nodes[1].history)
+            home.begin(HistoryEntry(reference: "a", created: 1))
+            #expect(await other.outlines(noOlderThan: .zero).map(\.reference) == ["a"])
+            home.begin(HistoryEntry(reference: "b", created: 2))
+            other.begin(HistoryEntry(reference: "c", created: 3))
+            #expect(await other.outlines(noOlderThan: .seconds(600)).map(\.reference) == ["a", "c"])
+            #expect(await other.outlines(noOlderThan: .zero).map(\.reference) == ["a", "b", "c"])
+        }
+    }
+
+    @Test func `a record outlives the node that led its build, and then the one that had the copy`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let home = cluster.nodes[0]
+            let log = try await Self.finishBuild("b", at: home).blobs[0]
+            let holds = { (node: Node) in
+                FileManager.default.fileExists(
+                    atPath: node.settings.root + "/history/builds/" + Digest.of("b".utf8).hex)
+            }
+            try await TestCluster.wait("another node has a copy") { cluster.nodes.count(where: holds) == 2 }
+            let holder = try #require(cluster.nodes.dropFirst().first(where: holds))
+            let last = try #require(cluster.nodes.dropFirst().first { !holds($0) })
+            // Nothing is missing yet.
+            #expect(await holder.history.renewCopies() && !holds(last))
+            await home.stop(leaving: true)
+            try await TestCluster.wait("the home has gone") { holder.cluster.livePeers.count == 1 }
+            #expect(await holder.history.renewCopies() && holds(last))
+            await holder.stop(leaving: true)
+            try await TestCluster.wait("the holder has gone") { last.cluster.livePeers.isEmpty }
+            #expect(await last.history.entries(of: ["b"]).map(\.blobs) == [[log]])
+            #expect(try await last.history.read(log.digest, from: 1_399_999, count: 2) == [1, 2])
+        }
+    }
+}

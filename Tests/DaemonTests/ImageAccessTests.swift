@@ -1,0 +1,106 @@
+import Foundation
+import LLB
+import OCI
+import Interfaces
+import Registry
+import RegistryFixtures
+import Sodium
+import SwiftProtobuf
+import Testing
+
+@testable import Coordinator
+@testable import Images
+@testable import Daemon
+
+/// What one build pulled is no present for the next: its registry decides who may have it.
+@Suite(.serialized, .timeLimit(.minutes(3))) struct `An image that is in the cluster` {
+    private typealias Pushed = `An image that all nodes want at once`
+
+    /// The result of a build that is an image and nothing else; the build stays open until `body` has ended.
+    private static func pull(
+        _ name: String, at node: Node, login: (user: String, secret: String)? = nil,
+        _ body: () async throws -> Void = {}
+    ) async throws {
+        let id = UUID().uuidString
+        let session = DirectorySession(
+            id: id, directory: "/", login: login.map { RegistryCredentials(username: $0.user, secret: $0.secret) })
+        let source = try Pb_Op.with { $0.source.identifier = "docker-image://" + name }.serializedBytes() as [UInt8]
+        let target = try Pb_Op.with { $0.inputs = [.with { $0.digest = Digest.of(source).description }] }
+            .serializedData()
+        let definition = Pb_Definition.with { $0.def = [Data(source), target] }
+        let handle = try await node.builds.beginBuild(BuildRequest(reference: id, session: session))
+        do {
+            try await handle.evaluate(try await handle.load(definition))
+            try await body()
+        } catch {
+            await handle.abandon(reason: "test")
+            throw error
+        }
+        await handle.abandon(reason: "test")
+    }
+
+    private static func digest(
+        of name: String, _ credentials: any CredentialSource, at node: Node
+    ) async throws -> Digest {
+        try await node.parts.metadata.images.digest(of: try Reference(parsing: name), credentials: credentials)
+    }
+
+    @Test func `is not given to a build that names it in another repository`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let blobs = try await Pushed.push(to: registry, AnonymousAccess())
+        try await TestCluster.with(2) { cluster in
+            let name = registry.host + "/team/base"
+            let digest = try await Self.digest(of: name + ":1", AnonymousAccess(), at: cluster.nodes[0])
+            try await Self.pull("\(name)@\(digest)", at: cluster.nodes[0])
+            for node in cluster.nodes {
+                let error = await #expect(throws: BuildError.self) {
+                    try await Self.pull("\(registry.host)/other/two@\(digest)", at: node)
+                }
+                #expect(error?.message.contains("not found") == true)
+                try await Self.pull("\(name)@\(digest)", at: node)
+                try await Self.pull("\(name):1", at: node)
+            }
+            try await Pushed.expectOnce(blobs, at: registry)
+        }
+    }
+
+    @Test(.enabled(if: DockerRegistry.canAuthenticate))
+    func `is for logins that its registry lets in, and without it for those that it let in before`() async throws {
+        let registry = try await DockerRegistry.start(user: "ann", password: "word")
+        defer { registry.stop() }
+        let ann = (user: "ann", secret: "word")
+        let credentials = ClosureCredentials { _ in RegistryLogin(username: "ann", secret: "word") }
+        let blobs = try await Pushed.push(to: registry, credentials)
+        let strangers: [(user: String, secret: String)?] = [nil, ("bob", "word"), ("ann", "guess")]
+        let key = try ClusterKey.generate()
+        try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
+            let tag = registry.host + "/team/base:1"
+            let digest = try await Self.digest(of: tag, credentials, at: cluster.nodes[0])
+            let pinned = "\(registry.host)/team/base@\(digest)"
+            let refuseStrangers = { @Sendable in
+                await withTaskGroup(of: Void.self) { group in
+                    for node in cluster.nodes {
+                        for (name, stranger) in [pinned, tag].flatMap({ name in strangers.map { (name, $0) } }) {
+                            group.addTask {
+                                await #expect(throws: BuildError.self, "\(String(describing: stranger)) \(name)") {
+                                    try await Self.pull(name, at: node, login: stranger)
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+            // Also while a build with the right login has the very vertex.
+            try await Self.pull(pinned, at: cluster.nodes[0], login: ann) { await refuseStrangers() }
+            try await Self.pull(pinned, at: cluster.nodes[1], login: ann)
+            try await Pushed.expectOnce(blobs, at: registry)
+            registry.halt()
+            await refuseStrangers()
+            for node in cluster.nodes {
+                try await Self.pull(pinned, at: node, login: ann)
+                try await Self.pull(tag, at: node, login: ann)
+            }
+        }
+    }
+}

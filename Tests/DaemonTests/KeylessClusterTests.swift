@@ -1,0 +1,118 @@
+import ClusterModel
+import ContentStore
+import Foundation
+import Images
+import Logging
+import OCI
+import Interfaces
+import Registry
+import SwiftProtobuf
+import Synchronization
+import Testing
+
+@testable import Execution
+@testable import Gossip
+@testable import Coordinator
+@testable import Daemon
+@testable import Cluster
+
+/// Without a cluster key any program on the machine can be a member: none hears what a client keeps to itself.
+struct KeylessClusterTests {
+    @Test(arguments: [false, true])
+    func `members hear secrets and logins of clients when they have proved a cluster key, else never`(
+        hasKey: Bool
+    )
+        async throws
+    {
+        let session = DirectorySession(
+            id: "s", directory: "/", secrets: ["token": "t0p"],
+            login: RegistryCredentials(username: "ann", secret: "word"))
+        let service = SessionServer(session: { _ in session }, givesSecrets: hasKey)
+        for ask in [Peerbuild_Peer_V1_SessionRequest.OneOf_Ask.secret("token"), .credentialsHost("registry.test")] {
+            let (near, far) = MemoryStream.pair()
+            try await near.send(
+                Peerbuild_Peer_V1_SessionRequest.with {
+                    $0.build = "b"
+                    $0.ask = ask
+                })
+            try await service.serve(far)
+            let reply = try await near.receive(Peerbuild_Peer_V1_SessionReply.self)
+            #expect(reply.found == hasKey && reply.error.isEmpty)
+            #expect((reply.secret.isEmpty && reply.password.isEmpty) == !hasKey)
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a member that pulls an image for others gets their logins in a cluster with a key only`(
+        hasKey: Bool
+    )
+        async throws
+    {
+        let root = NSTemporaryDirectory() + "peerbuild-keyless-\(UUID().uuidString)"
+        defer { try? FileManager.default.removeItem(atPath: root) }
+        let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
+        let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
+        defer { registry.shutdown() }
+        let dialer = CuriousDialer()
+        let share = ImageShare(
+            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
+            counters: RuntimeCounters(), standing: HolderStanding(), givesLogins: hasKey, logger: logger)
+        let login = RegistryLogin(username: "ann", secret: "word")
+        let reference = try Reference(parsing: "registry.test/team/base:1")
+        let source = SharedSource(
+            reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in login })
+        let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
+        await #expect(throws: ClosedRegistry.Closed.self) { try await share.bring(blob, from: source) }
+        #expect(Set(dialer.heard) == [hasKey ? "login of ann" : "no login"])
+        _ = await share.peersResolution(of: reference, to: [LoginMark(login, host: "registry.test")])
+        #expect(dialer.heard.last == (hasKey ? "1 marks" : "0 marks"))
+    }
+}
+
+/// A registry that gives nothing.
+private struct ClosedRegistry: BlobProvider {
+    struct Closed: Error {}
+
+    let name = "registry.test"
+    let layerAnnotations: [String: String] = [:]
+
+    func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] { throw Closed() }
+
+    func read(
+        _ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws { throw Closed() }
+}
+
+/// Leads to one member, which asks for a login and breaks off.
+private final class CuriousDialer: PeerDialer {
+    private let words = Mutex<[String]>([])
+
+    /// What the member was told.
+    var heard: [String] { words.withLock { $0 } }
+
+    let selfID = PeerID(rawValue: 1)
+    let livePeers = [
+        Member(
+            id: PeerID(rawValue: 2), bootID: 1, incarnation: 0, state: .alive,
+            metadata: MemberMetadata(name: "n2", address: PeerAddress(host: "h", port: 1)), load: LoadRecord())
+    ]
+
+    func name(of peer: PeerID) -> String { "\(peer)" }
+
+    func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream {
+        let (near, far) = MemoryStream.pair()
+        Task {
+            defer { far.reset() }
+            guard let first = try await far.receive() else { return }
+            if case .askResolution(_, let marks) = try ShareMessage(decoding: first) {
+                return words.withLock { $0.append("\(marks.count) marks") }
+            }
+            try await far.send(ShareMessage.wantLogin(host: "registry.test").encoded)
+            guard let bytes = try await far.receive(), case .login(let login) = try ShareMessage(decoding: bytes) else {
+                return
+            }
+            words.withLock { $0.append(login.map { "login of \($0.username)" } ?? "no login") }
+        }
+        return near
+    }
+}

@@ -1,0 +1,158 @@
+import ClusterModel
+import Foundation
+import LLB
+import OCI
+import Interfaces
+import Snapshots
+import Testing
+import Wire
+
+@testable import Execution
+@testable import Coordinator
+@testable import Daemon
+@testable import Cluster
+
+/// Builds whose home goes while other nodes work for them.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct LostHomeTests {
+    enum End: CaseIterable {
+        case dies
+        case stops
+    }
+
+    /// Runs `body` while a step of a build of the first node runs at another one.
+    private static func withStepElsewhere(
+        _ script: String, _ body: @Sendable (TestCluster, Pb_Definition, any BuildHandle) async throws -> Void
+    ) async throws {
+        try await TestCluster.with(3) { cluster in
+            let home = cluster.nodes[0]
+            try await home.setDraining(node: "n0", true)
+            let definition = try TestGraph.chain(["echo begun; " + script])
+            let build = try await home.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let reference = try await build.load(definition)
+            let screen = Screen()
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                group.addTask { await screen.read(build.events()) }
+                // A home that has lost the others does what it can, for a client that it has lost too.
+                group.addTask { _ = try? await build.run(exporting: BuildResult(references: .single(reference))) }
+                try await TestCluster.wait("the step runs") { screen.log == "begun\n" }
+                #expect(home.slots.current.running == 0)
+                try await body(cluster, definition, build)
+                await build.abandon(reason: "its node has gone")
+                try await group.waitForAll()
+            }
+        }
+    }
+
+    private static func end(_ home: Node, _ end: End) async {
+        switch end {
+        case .dies: await home.peers.links.stop()
+        case .stops: await home.stop(leaving: false)
+        }
+    }
+
+    @Test(arguments: End.allCases)
+    func `a step goes on without its home, and the build joins it when it comes back by another node`(
+        end: End
+    ) async throws {
+        try await Self.withStepElsewhere("sleep 2; echo made > /o") { cluster, definition, _ in
+            await Self.end(cluster.nodes[0], end)
+            let again = try await cluster.nodes[1].builds.beginBuild(
+                BuildRequest(reference: "again", session: cluster.session("again")))
+            let reference = try await again.load(definition)
+            #expect(try await again.readFile(reference, path: "/o", range: nil) == Array("made\n".utf8))
+            _ = try await again.run(exporting: BuildResult(references: .single(reference)))
+            var executed: UInt64 = 0
+            for node in cluster.nodes[1...] { executed += await node.counters().verticesExecuted }
+            #expect(executed == 1)
+        }
+    }
+
+    @Test func `a build that is cancelled ends its step elsewhere at once, also after it has lost a home`() async throws
+    {
+        for hasLostHome in [false, true] {
+            try await Self.withStepElsewhere("sleep 1000") { cluster, definition, build in
+                if hasLostHome {
+                    await Self.end(cluster.nodes[0], .dies)
+                    let again = try await cluster.nodes[1].builds.beginBuild(
+                        BuildRequest(reference: "again", session: cluster.session("again")))
+                    let reference = try await again.load(definition)
+                    let screen = Screen()
+                    try await withThrowingTaskGroup(of: Void.self) { group in
+                        group.addTask { await screen.read(again.events()) }
+                        group.addTask {
+                            _ = try? await again.run(exporting: BuildResult(references: .single(reference)))
+                        }
+                        try await TestCluster.wait("the build has joined its step") { screen.log == "begun\n" }
+                        await again.abandon(reason: "the client has gone")
+                        try await group.waitForAll()
+                    }
+                } else {
+                    await build.abandon(reason: "the client has gone")
+                }
+                // Sooner than steps end whose home is lost.
+                #expect(TestCluster.patience < OrphanedRuns.graceTime)
+                try await TestCluster.wait("no step runs") {
+                    cluster.nodes[1...].allSatisfy { $0.slots.current.running == 0 }
+                }
+            }
+        }
+    }
+
+    @Test func `whoever leads a build after its home begins with the files that the client sent there`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let home = cluster.nodes[0]
+            let directory = Digest.of([1])
+            let layer = try home.root.stores.snapshots.importDirectory(cluster.context).layer
+            await home.parts.copies.give(layer, of: directory)
+            try await TestCluster.wait("another node has a copy") {
+                cluster.nodes[1...].contains { $0.parts.copies.copy(of: directory) != nil }
+            }
+            await home.peers.links.stop()
+            for (number, node) in cluster.nodes[1...].enumerated() {
+                let path = "\(cluster.root)/brought\(number)"
+                try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
+                await node.parts.copies.bring(directory, into: path) { _, _, _, _, _ in }
+                #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
+                // Nobody has one of another directory.
+                try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
+                await node.parts.copies.bring(Digest.of([2]), into: path + "-other") { _, _, _, _, _ in }
+                #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
+            }
+        }
+    }
+
+    // MARK: Who still wants a step
+
+    @Test func `a peer that ends its stream is not lost; one whose link breaks is`() async throws {
+        for (isLost, end) in [
+            (false, { await $0.finish() }), (false, { $0.reset() }), (true, { $0.breakLink() }),
+        ] as [(Bool, (MemoryStream) async -> Void)] {
+            let (home, executor) = MemoryStream.pair()
+            await end(home)
+            let link = AskerLink()
+            _ = try? await link.watching { try await executor.receive() }
+            #expect(link.isLost == isLost)
+        }
+    }
+
+    // MARK: Messages about directories
+
+    @Test func `messages about copies of directories come through whole, or not at all`() throws {
+        let (directory, layer) = (Digest.of([1]), LayerDescriptor(id: Digest.of([2]), bytes: 3))
+        let messages: [ContextMessage] = [
+            .keep(directory: directory, layer), .find(directory: directory), .copy(nil), .copy(layer),
+        ]
+        for message in messages {
+            let bytes = message.encoded()
+            #expect(try ContextMessage(decoding: bytes) == message)
+            for count in bytes.indices {
+                #expect(throws: CodecError.self) { try ContextMessage(decoding: Array(bytes.prefix(count))) }
+            }
+            #expect(throws: CodecError.self) { try ContextMessage(decoding: bytes + [0]) }
+        }
+        var endless = ContextMessage.copy(layer).encoded()
+        endless.replaceSubrange(endless.count - 8..<endless.count, with: [UInt8](repeating: 0xFF, count: 8))
+        #expect(throws: CodecError.self) { try ContextMessage(decoding: endless) }
+    }
+}

@@ -1,0 +1,113 @@
+import ClusterModel
+import Foundation
+import History
+import LLB
+import OCI
+import Interfaces
+import CacheRecords
+import SwiftProtobuf
+import Testing
+
+@testable import Execution
+@testable import Coordinator
+@testable import Daemon
+@testable import Cluster
+
+/// Builds that keep their reference from home to home.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct MovingBuildTests {
+    private static let random = "cat /proc/sys/kernel/random/uuid > /o"
+
+    /// A build at one home, and its steps one after the other.
+    private struct Lead {
+        let build: any BuildHandle
+        let result: BuildReference
+
+        init(
+            _ scripts: [String], at number: Int, _ cluster: TestCluster, as reference: String = "b",
+            _ traits: [String] = [], withoutCache: Bool = false
+        ) async throws {
+            var request = BuildRequest(reference: reference, session: cluster.session("\(reference)\(number)"))
+            request.client = ClientTraits(words: ["keeps-reference"] + traits)
+            var definition = try TestGraph.chain(scripts)
+            for bytes in definition.def.dropFirst().dropLast() {
+                definition.metadata[Digest.of(bytes).description] = .with { $0.ignoreCache = withoutCache }
+            }
+            build = try await cluster.nodes[number].builds.beginBuild(request)
+            result = try await build.load(definition)
+        }
+
+        func output() async throws -> [UInt8] { try await build.readFile(result, path: "/o", range: nil) }
+
+        /// Runs the build until a step has written `begun`, then `end`, which has to end the build.
+        func untilBegun(then end: () async throws -> Void) async throws {
+            let screen = Screen()
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                group.addTask { await screen.read(build.events()) }
+                group.addTask { _ = try? await output() }
+                try await TestCluster.wait("the step runs") { screen.log.contains("begun") }
+                try await end()
+                try await group.waitForAll()
+            }
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a build that is handed over joins its step, at its old home or elsewhere, also without the cache`(
+        isElsewhere: Bool
+    ) async throws {
+        try await TestCluster.with(3) { cluster in
+            if isElsewhere { try await cluster.nodes[0].setDraining(node: "n0", true) }
+            let scripts = [Self.random, "echo begun; sleep 1"]
+            let first = try await Lead(scripts, at: 0, cluster, withoutCache: true)
+            try await first.untilBegun { await first.build.handOver() }
+            let made = try await Lead(scripts, at: 1, cluster, ["has-moved"], withoutCache: true).output()
+            #expect(await cluster.executed() == 2)
+            // Another build without the cache has no part in that.
+            #expect(try await Lead([Self.random], at: 2, cluster, as: "c", withoutCache: true).output() != made)
+        }
+    }
+
+    @Test func `two homes that lead one build at once get one result`() async throws {
+        try await TestCluster.with(2) { cluster in
+            async let one = Lead([Self.random], at: 0, cluster, withoutCache: true).output()
+            let other = try await Lead([Self.random], at: 1, cluster, ["has-moved"], withoutCache: true).output()
+            let (same, executed) = (try await one == other, await cluster.executed())
+            #expect(same && executed == 1)
+        }
+    }
+
+    @Test func `any node stops the steps of a build whose home has died`() async throws {
+        try await TestCluster.with(3) { cluster in
+            try await cluster.nodes[0].setDraining(node: "n0", true)
+            let lead = try await Lead(["echo begun; sleep 1000"], at: 0, cluster)
+            let other = try #require(cluster.nodes.last)
+            try await lead.untilBegun { await cluster.nodes[0].stop(leaving: false) }
+            try await TestCluster.wait("its step is found") {
+                try #require(await !other.history.stopOrphans(of: "another"))
+                return await other.history.stopOrphans(of: "b")
+            }
+            try await TestCluster.wait("no step runs") { cluster.nodes.allSatisfy { $0.slots.current.running == 0 } }
+        }
+    }
+
+    @Test func `a result of the home has a copy while its next step runs, and the record one at the build's end`()
+        async throws
+    {
+        try await TestCluster.with(2) { cluster in
+            let (home, other) = (cluster.nodes[0], cluster.nodes[1])
+            let costly = "sleep 1; " + Self.random
+            let lead = try await Lead([costly, "echo begun; sleep 1000"], at: 0, cluster, ["has-other-nodes"])
+            try await lead.untilBegun {
+                try await TestCluster.wait("the copy is there") { try !other.store.leastRecentlyUsed(1).isEmpty }
+                var entry = HistoryEntry(reference: "b", created: UnixTime.now())
+                entry.completed = entry.created
+                try await home.history.finishWithCopy(entry)
+                await home.stop(leaving: false)
+            }
+            #expect(await other.history.entries(of: ["b"]).count == 1)
+            _ = try await Lead([costly], at: 1, cluster, ["has-moved"]).output()
+            #expect(await other.counters().verticesExecuted == 0)
+        }
+    }
+}

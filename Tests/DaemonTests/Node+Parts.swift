@@ -1,0 +1,18 @@
+import CacheMap
+import CacheRecords
+
+@testable import Execution
+@testable import Coordinator
+@testable import Daemon
+@testable import Cluster
+
+/// Short names for the parts of a node that tests look at.
+extension Node {
+    var cluster: ClusterShell { peers.cluster }
+    var digests: CacheMapShell { peers.digests }
+    var store: RecordStore { root.stores.records }
+    var records: RecordIndex { executing.records }
+    var slots: Slots { executing.slots }
+    var fitness: StepFitness { executing.fitness }
+    var parts: HomeParts { home }
+}

@@ -1,0 +1,121 @@
+import ClusterModel
+import Foundation
+import Glibc
+import Coordinator
+import LLB
+import Interfaces
+import Snapshots
+import Solver
+import Testing
+
+@testable import Execution
+@testable import Daemon
+
+/// Nodes that cannot run steps: whose fault it is, and what becomes of the steps.
+@Suite(.serialized, .timeLimit(.minutes(2)))
+struct NodeFaultTests {
+    /// crun, until it is broken: then it fails as it does where control groups are missing.
+    private struct Runtime {
+        let path: String
+        private let mark: String
+
+        init() throws {
+            let directory = NSTemporaryDirectory() + "peerbuild-runtime-\(UUID().uuidString)"
+            try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+            (path, mark) = (directory + "/crun", directory + "/broken")
+            let script = """
+                #!/bin/sh
+                [ -e \(mark) ] || exec crun "$@"
+                while [ "$1" != --log ]; do shift; done
+                echo '{"msg":"creating cgroup directory: No such file","level":"error"}' >"$2"
+                exit 1
+                """
+            try Data(script.utf8).write(to: URL(filePath: path))
+            chmod(path, 0o755)
+        }
+
+        func breakDown() throws { try Data().write(to: URL(filePath: mark)) }
+        func mend() throws { try FileManager.default.removeItem(atPath: mark) }
+        func remove() { try? FileManager.default.removeItem(at: URL(filePath: path).deletingLastPathComponent()) }
+    }
+
+    private func build(_ script: String, at home: Node, _ cluster: TestCluster) async throws {
+        let handle = try await home.builds.beginBuild(BuildRequest(reference: script, session: cluster.session("s")))
+        let reference = try await handle.load(try TestGraph.chain([script]))
+        _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+    }
+
+    @Test func `a node whose runtime fails gives its step back, says why and gets no more until it works`() async throws
+    {
+        let runtime = try Runtime()
+        defer { runtime.remove() }
+        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.runtimePath = runtime.path } }) { cluster in
+            let (home, sick) = (cluster.nodes[0], cluster.nodes[1])
+            try await home.setDraining(node: "n0", true)
+            try await build("echo 1 > /1", at: home, cluster)
+            #expect(await home.report(ofBuild: "echo 1 > /1")?.vertices.contains { $0.node == "n1" } == true)
+
+            try runtime.breakDown()
+            try await build("echo 2 > /2", at: home, cluster)
+            let report = try #require(await home.report(ofBuild: "echo 2 > /2"))
+            let ran = try #require(report.vertices.first { $0.outcome == .executed })
+            #expect(ran.node == "n0" && ran.attempts == 2)
+            let conditions = { @Sendable in
+                await home.members().first { $0.name == "n1" }?.conditions.filter { $0 != "disk-low" } ?? []
+            }
+            try await TestCluster.wait("the other is known to be unable") {
+                await conditions() == ["unable", "no-runtime"]
+            }
+            #expect(await home.gossip().warnings.contains { $0.hasPrefix("node n1 gets no steps: the OCI runtime") })
+            #expect(await sick.gossip().warnings.contains { $0.contains("creating cgroup directory") })
+            try await build("echo 3 > /3", at: home, cluster)
+            #expect(await home.report(ofBuild: "echo 3 > /3")?.vertices.allSatisfy { $0.attempts <= 1 } == true)
+
+            try runtime.mend()
+            #expect(await sick.fitness.check() == nil)
+            try await TestCluster.wait("the other is known to be well") { await conditions() == [] }
+        }
+    }
+
+    @Test func `where no node can run steps a build fails with the reason and the remedy`() async throws {
+        let runtime = try Runtime()
+        defer { runtime.remove() }
+        try runtime.breakDown()
+        try await TestCluster.with(2, change: { $0.runtimePath = runtime.path }) { cluster in
+            let error = await #expect(throws: BuildError.self) {
+                try await build("echo 1 > /1", at: cluster.nodes[0], cluster)
+            }
+            let message = try #require(error).message
+            for text in ["creating cgroup directory", "no node can run the step", "n0", "n1", "--runtime"] {
+                #expect(message.contains(text), "\(message)")
+            }
+        }
+    }
+
+    @Test func `a step's own mistake is tried once`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let home = cluster.nodes[0]
+            for script in ["exit 3", "exec /nowhere"] {
+                await #expect(throws: BuildError.self) { try await build(script, at: home, cluster) }
+                #expect(await home.report(ofBuild: script)?.vertices.allSatisfy { $0.attempts <= 1 } == true)
+            }
+        }
+    }
+
+    @Test func `errors say whose fault they are`() {
+        let disk = Blame.node(.disk)
+        let errors: [(any Error, Blame)] = [
+            (SnapshotError.diskFull(path: "/"), disk),
+            (SnapshotError.system(call: "write", path: "/", code: EROFS), disk),
+            (VertexFailure("exit", exitCode: 1), .work),
+            (VertexFailure("gone", blame: .unclear), .unclear),
+            (CocoaError(.fileReadUnknown), .unclear),
+        ]
+        for (error, blame) in errors { #expect(Blame(of: error) == blame, "\(error)") }
+        for blame in [Blame.work, .unclear] + NodeFault.allCases.map(Blame.node) {
+            #expect(Blame(code: blame.code) == blame)
+        }
+        // Of a later version.
+        #expect(Blame(code: 6) == .node(.privileges) && Blame(code: 7) == .node(.other) && Blame(code: 99) == .unclear)
+    }
+}

@@ -1,0 +1,204 @@
+import RemoteCache
+import Foundation
+import LLB
+import OCI
+import Interfaces
+import RegistryFixtures
+import Sodium
+import SwiftProtobuf
+import Testing
+
+@testable import Coordinator
+@testable import Daemon
+
+/// Results that a build leaves for others.
+@Suite(.serialized, .timeLimit(.minutes(3))) struct `The cache` {
+    /// A copy of the client's directory, and a step on it that gives other bytes each time; as a stage, only its file is
+    /// in the result.
+    private static func definition(asStage: Bool = false) throws -> Pb_Definition {
+        var graph = TestGraph()
+        let directory = graph.directory()
+        let copy = graph.add(
+            .with {
+                $0.inputs = [directory]
+                $0.file.actions = [
+                    .with {
+                        $0.input = -1
+                        $0.secondaryInput = 0
+                        $0.copy.src = "/"
+                        $0.copy.dest = "/"
+                        $0.copy.dirCopyContents = true
+                        $0.copy.mode = -1
+                        $0.copy.timestamp = -1
+                    }
+                ]
+            })
+        let step = graph.run("cat /proc/sys/kernel/random/uuid > /stamp", on: copy)
+        guard asStage else { return try graph.definition(for: step) }
+        let file = graph.add(
+            .with {
+                $0.inputs = [step]
+                $0.file.actions = [
+                    .with {
+                        $0.input = -1
+                        $0.secondaryInput = 0
+                        $0.copy.src = "/stamp"
+                        $0.copy.dest = "/stamp"
+                        $0.copy.mode = -1
+                        $0.copy.timestamp = -1
+                    }
+                ]
+            })
+        return try graph.definition(for: file)
+    }
+
+    @Test func `of an image has the records of all its layers`() async throws {
+        try await TestCluster.with(1) { cluster in
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = [CacheOption(type: "inline", attributes: [:])]
+            let node = cluster.nodes[0]
+            let build = try #require(try await node.builds.beginBuild(request) as? Build)
+            let result = BuildResult(references: .single(try await build.load(try Self.definition())))
+            let keys = VertexKeys(
+                metadata: node.parts.metadata, snapshots: node.parts.snapshots, session: request.session)
+            let exports = try CacheExports(build: build, node: node.parts, keys: keys)
+            let json = try #require(try await exports.inlining(result).metadata["containerimage.inlinecache"])
+            let config = try CacheConfig(inlineRecords: json, layers: [Digest.of([1]), Digest.of([2])])
+            // The content of the client's directory, the copy that is found by it, and the step on that.
+            #expect(config.records.count == 3)
+            #expect(config.records.flatMap(\.results).map(\.layer).sorted() == [0, 1])
+            await build.abandon(reason: "test")
+        }
+    }
+
+    @Test func `of a kind that nodes cannot write is refused by name`() async throws {
+        try await TestCluster.with(1) { cluster in
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = [CacheOption(type: "azblob", attributes: [:])]
+            let build = try await cluster.nodes[0].builds.beginBuild(request)
+            let error = await #expect(throws: (any Error).self) {
+                try await build.run(exporting: BuildResult(references: .none))
+            }
+            #expect("\(String(describing: error))".contains("azblob"))
+        }
+    }
+
+    private struct Outcome {
+        /// What the step wrote.
+        var stamp: [UInt8]
+        /// How many operations were carried out.
+        var executed: UInt64
+        /// Of the exported image.
+        var digest: String?
+        /// Ways to results that were weighed against each other.
+        var places: [String]
+    }
+
+    /// Runs the build at a cluster of its own, and pushes an image if it has a name.
+    private static func build(
+        exporting exports: [CacheOption] = [], importing imports: [CacheOption] = [], image: String? = nil,
+        asStage: Bool = false
+    ) async throws -> Outcome {
+        let outcome = Promise<Outcome>()
+        try await TestCluster.with(1) { cluster in
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = exports
+            request.cacheImports = imports
+            request.exporters = [image].compactMap(\.self).map {
+                ExporterRequest(type: "image", attributes: ["name": $0, "push": "true"])
+            }
+            let handle = try await cluster.nodes[0].builds.beginBuild(request)
+            let reference = try await handle.load(try definition(asStage: asStage))
+            let stamp = try await handle.readFile(reference, path: "stamp", range: nil)
+            let response = try await handle.run(exporting: BuildResult(references: .single(reference)))
+            let report = await cluster.nodes[0].report(ofBuild: "one")
+            outcome.fulfil(
+                Outcome(
+                    stamp: stamp, executed: await cluster.executed(), digest: response["containerimage.digest"],
+                    places: report?.vertices.flatMap(\.candidates).map(\.node) ?? []))
+        }
+        return try await outcome.value
+    }
+
+    private static func option(_ registry: DockerRegistry, _ attributes: [String: String] = [:]) -> CacheOption {
+        CacheOption(type: "registry", attributes: attributes.merging(["ref": registry.host + "/cache:1"]) { $1 })
+    }
+
+    @Test func `in a registry spares another cluster all steps`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])])
+        #expect(first.executed == 2)
+        let second = try await Self.build(importing: [Self.option(registry)])
+        #expect(second.executed == 0)
+        // Nobody there has seen the step run: only the download has an estimate.
+        #expect(second.places == [registry.host + "/cache:1"])
+        #expect(second.stamp == first.stamp)
+    }
+
+    @Test func `is written by the node that has the layers`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let key = try ClusterKey.generate()
+        try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
+            let home = cluster.nodes[0]
+            try await home.setDraining(node: "n0", true)
+            var request = BuildRequest(reference: "one", session: cluster.session("one"))
+            request.cacheExports = [Self.option(registry, ["mode": "max"])]
+            let handle = try await home.builds.beginBuild(request)
+            let reference = try await handle.load(try Self.definition())
+            _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+            #expect(await home.counters().verticesExecuted == 0)
+            #expect(await home.counters().layerBytesPulled == 0)
+        }
+        #expect(try await Self.build(importing: [Self.option(registry)]).executed == 0)
+    }
+
+    @Test func `goes on to the next one with results that nobody needed`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let next = CacheOption(type: "registry", attributes: ["ref": registry.host + "/next:1", "mode": "max"])
+        let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])], asStage: true)
+        let second = try await Self.build(exporting: [next], importing: [Self.option(registry)], asStage: true)
+        #expect(second.executed == 0)
+        let third = try await Self.build(importing: [next])
+        #expect(third.executed == 0)
+        #expect(third.stamp == first.stamp)
+    }
+
+    @Test func `without results of a stage spares its steps if the image is there`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let first = try await Self.build(exporting: [Self.option(registry)], asStage: true)
+        #expect(first.executed == 3)
+        let second = try await Self.build(importing: [Self.option(registry)], asStage: true)
+        #expect(second.executed == 0)
+        #expect(second.stamp == first.stamp)
+    }
+
+    @Test func `of an image makes the same image again, by its digest`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let name = registry.host + "/image:1"
+        let inline = CacheOption(type: "inline", attributes: [:])
+        let first = try await Self.build(exporting: [inline], image: name)
+        let image = CacheOption(type: "registry", attributes: ["ref": name])
+        let second = try await Self.build(exporting: [inline], importing: [image], image: name)
+        #expect(second.executed == 0)
+        #expect(second.digest != nil)
+        #expect(second.digest == first.digest)
+    }
+
+    @Test func `that is not there only costs a look`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        #expect(try await Self.build(importing: [Self.option(registry)]).executed == 2)
+    }
+
+    @Test func `that cannot be written fails the build unless errors are ignored`() async throws {
+        let registry = try await DockerRegistry.start()
+        registry.stop()
+        await #expect(throws: (any Error).self) { try await Self.build(exporting: [Self.option(registry)]) }
+        #expect(try await Self.build(exporting: [Self.option(registry, ["ignore-error": "true"])]).executed == 2)
+    }
+}

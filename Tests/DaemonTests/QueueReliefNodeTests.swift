@@ -1,0 +1,46 @@
+import Coordinator
+import LLB
+import Interfaces
+import Solver
+import Testing
+
+@testable import Execution
+@testable import Daemon
+
+/// Steps that wait in the queue of one node while another one becomes free.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct QueueReliefNodeTests {
+    /// Takes the only slot of a node until the promise is kept, so urgently that no spare slot is lent.
+    private func occupy(_ node: Node, until freed: Promise<Void>) async throws {
+        try await node.executing.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in
+            try await freed.value
+        }
+    }
+
+    @Test(arguments: [true, false])
+    func `a step that waits in a queue runs once, on the node that becomes free`(waitsAtHome: Bool) async throws {
+        try await TestCluster.with(2, slots: 1) { cluster in
+            let (busy, free) = (cluster.nodes[waitsAtHome ? 0 : 1], cluster.nodes[waitsAtHome ? 1 : 0])
+            let (freed, never) = (Promise<Void>(), Promise<Void>())
+            let request = BuildRequest(reference: "b", session: cluster.session("s"))
+            let handle = try await cluster.nodes[0].builds.beginBuild(request)
+            let result = try await handle.load(TestGraph.chain(["echo made > /o", "cat /o /o > /p"]))
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                group.addTask { try await occupy(busy, until: never) }
+                // The longer queue sends the step to the other node.
+                for _ in 0..<4 { group.addTask { try await occupy(free, until: freed) } }
+                try await TestCluster.wait("all slots are taken") {
+                    busy.executing.slots.current.running == 1 && free.executing.slots.current.queued == 3
+                }
+                async let made = handle.readFile(result, path: "/p", range: nil)
+                try await TestCluster.wait("the step waits") { busy.executing.slots.current.queued == 1 }
+                freed.fulfil(())
+                #expect(try await made == Array("made\nmade\n".utf8))
+            }
+            let counts = await [busy.counters().verticesExecuted, free.counters().verticesExecuted]
+            #expect(counts == [0, 2] && busy.executing.slots.current.queued == 0)
+            await handle.abandon(reason: "the test is over")
+        }
+    }
+}

@@ -1,0 +1,21 @@
+import Interfaces
+import Synchronization
+
+/// What a build has shown so far.
+final class Screen: Sendable {
+    private let text = Mutex(("", [String]()))
+
+    var log: String { text.withLock { $0.0 } }
+    var statuses: [String] { text.withLock { $0.1 } }
+
+    func read(_ events: AsyncStream<BuildEvent>) async {
+        for await event in events {
+            text.withLock { text in
+                if case .log(let log) = event { text.0 += String(decoding: log.bytes, as: UTF8.self) }
+                if case .status(let status) = event {
+                    text.1.append(status.id + (status.completed == nil ? "" : " done"))
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+import Logging
+import OCI
+import Cluster
+import Solver
+import Synchronization
+import Testing
+
+@testable import Execution
+@testable import Daemon
+
+@Suite(.timeLimit(.minutes(1)))
+struct SharedRunTests {
+    /// What a follower heard, in words.
+    private final class Ear: Sendable {
+        let words = Mutex<[String]>([])
+
+        var heard: [String] { words.withLock { $0 } }
+        var follower: SharedRun.Follower {
+            .init(
+                observer: .init(
+                    started: { self.add("started") }, log: { self.add("\($0):" + String(decoding: $1, as: UTF8.self)) },
+                    progress: { id, _, current, _, done in self.add("\(id) \(current)\(done ? " done" : "")") }))
+        }
+
+        private func add(_ word: String) { words.withLock { $0.append(word) } }
+    }
+
+    private static let outcome = Execution.Outcome.failed(VertexFailure("exit code: 3", exitCode: 3))
+
+    @Test func `who joins late hears the output from the beginning, then what comes, and how it ended`() async throws {
+        let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
+        let (early, late) = (Ear(), Ear())
+        let first = try #require(run.join(early.follower))
+        run.observer.progress("pull", "", 1, 2, false)
+        run.observer.progress("pull", "", 2, 2, true)
+        run.observer.started()
+        run.observer.log(1, Array("one".utf8))
+        let second = try #require(run.join(late.follower))
+        run.observer.log(2, Array("two".utf8))
+        run.end(.success(Self.outcome))
+        #expect(early.heard == ["pull 1", "pull 2 done", "started", "1:one", "2:two"])
+        #expect(late.heard == ["started", "pull 2 done", "1:one", "2:two"])
+        for number in [first, second] {
+            guard case .failed(let failure) = try await run.outcome(for: number) else {
+                Issue.record("another outcome")
+                return
+            }
+            #expect(failure.exitCode == 3)
+        }
+    }
+
+    @Test func `a run ends with the last who waits, not with the first`() async throws {
+        let isAbandoned = Mutex(false)
+        let run = SharedRun(
+            abandon: { isAbandoned.withLock { $0 = true } }, orphaned: { _, _ in Issue.record("nobody was lost") })
+        let numbers = try [Ear(), Ear()].map { try #require(run.join($0.follower)) }
+        for (number, isLast) in zip(numbers, [false, true]) {
+            let waiting = Task { try await run.outcome(for: number) }
+            waiting.cancel()
+            await #expect(throws: CancellationError.self) { try await waiting.value }
+            #expect(isAbandoned.withLock { $0 } == isLast)
+        }
+        // It is being stopped: who comes now has to run it anew.
+        #expect(run.join(Ear().follower) == nil)
+    }
+
+    @Test func `a run whose home is lost goes on, but not for ever`() async throws {
+        let (ends, ended) = AsyncStream.makeStream(of: Void.self)
+        let lines = LogLines()
+        let orphans = OrphanedRuns(
+            jobs: Jobs(), logger: Logger(label: "test") { _ in lines }, graceTime: .milliseconds(1))
+        let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
+        run.observer.started()
+        let (home, executor) = MemoryStream.pair()
+        var follower = Ear().follower
+        let link = AskerLink()
+        follower.link = link
+        let number = try #require(run.join(follower))
+        home.breakLink()
+        _ = try? await link.watching { try await executor.receive() }
+        let waiting = Task { try await run.outcome(for: number) }
+        waiting.cancel()
+        await #expect(throws: CancellationError.self) { try await waiting.value }
+        for await _ in ends {}
+        #expect(lines.lines(with: "goes on for a while").count == 1)
+        #expect(run.join(Ear().follower) == nil)
+    }
+}

@@ -1,0 +1,138 @@
+import Foundation
+import LLB
+import Interfaces
+import SwiftProtobuf
+import Testing
+
+@testable import Execution
+@testable import Coordinator
+@testable import Daemon
+@testable import Worker
+
+/// Builds that share real nodes.
+struct SideBySideTests {
+    /// A build under way, with what it shows.
+    private struct Run {
+        let screen = Screen()
+        let handle: any BuildHandle
+        let task: Task<Void, any Error>
+
+        /// Runs the scripts side by side; `memory` limits each.
+        init(
+            _ scripts: [String], at node: Int = 0, of cluster: TestCluster, options: [String: String] = [:],
+            memory: Int64? = nil
+        ) async throws {
+            var graph = TestGraph()
+            let root = graph.directory()
+            let steps = scripts.map { graph.run($0, on: root) }
+            let target = graph.pass(steps[0], requiring: Array(steps.dropFirst()))
+            var definition = try graph.definition(for: target)
+            if let memory { definition.metadata[steps[0].digest] = .with { $0.linuxResources.memory = memory } }
+            var request = BuildRequest(reference: UUID().uuidString, session: cluster.session("s"))
+            request.attributes = options
+            handle = try await cluster.nodes[node].builds.beginBuild(request)
+            task = Task { [screen, handle, definition] in
+                async let shown: Void = screen.read(handle.events())
+                let reference = try await handle.load(definition)
+                do {
+                    _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+                } catch {
+                    await shown
+                    throw error
+                }
+                await shown
+            }
+        }
+
+        func waits(for reason: String) async throws {
+            try await TestCluster.wait(reason) { screen.statuses.contains { $0.contains(reason) } }
+        }
+
+        func cancel() async {
+            await handle.abandon(reason: "cancelled")
+            _ = await task.result
+        }
+
+        /// Its log once it has failed; empty if it succeeds.
+        func logOfFailure() async -> String { (try? await task.value) == nil ? screen.log : "" }
+    }
+
+    /// Holds 100 MiB for a moment.
+    private static let hungry = "busybox dd if=/dev/zero of=/dev/null bs=100M count=1"
+
+    /// Bounds the memory of the node's steps, and of nothing else.
+    private func confine(_ node: Node, mebibytes: Int) throws {
+        let (path, isUnified) = node.steps.controlGroup
+        let directory = ControlGroups.root + (isUnified ? "" : "/memory") + path
+        _ = StepPlace.write(["0"], to: directory + (isUnified ? "/memory.swap.max" : "/memory.swappiness"))
+        let file = directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")
+        try #require(StepPlace.write(["\(mebibytes << 20)"], to: file))
+    }
+
+    @Test func `steps may have what the tightest group of version 2 leaves them`() {
+        let files = [
+            "/proc/meminfo": "MemAvailable: 10 kB\n", "/sys/fs/cgroup/memory.max": "5000\n",
+            "/sys/fs/cgroup/memory.stat": "anon 1400\nfile 3000\nshmem 100\n",
+            "/sys/fs/cgroup/node/memory.max": "max\n",
+            "/sys/fs/cgroup/node/memory.stat": "anon 1000\nfile 2000\nshmem 0\n",
+        ]
+        #expect(StepMemory(below: "/node", isUnified: true) { files[$0] }?.totalBytes == 4_500)
+    }
+
+    @Test func `a small build ends while endless steps of a peer fill all slots`() async throws {
+        try await TestCluster.with(2, slots: 1) { cluster in
+            let big = try await Run((1...6).map { "sleep 100\($0)" }, at: 1, of: cluster)
+            try await TestCluster.wait("all slots are taken") {
+                cluster.nodes.allSatisfy { $0.slots.current.queued > 0 }
+            }
+            try await Run(["echo small"], of: cluster).task.value
+            // Neither queue counts in its placement.
+            let candidates = cluster.nodes[0].builds.report(of: nil)?.vertices.flatMap(\.candidates) ?? []
+            #expect(!candidates.isEmpty && candidates.allSatisfy { $0.queueDelaySeconds == 0 })
+            await big.cancel()
+        }
+    }
+
+    @Test func `a build's limit holds in the whole cluster`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let limit = ["build-arg:PEERBUILD_MAX_PARALLELISM": "1"]
+            let run = try await Run((1...3).map { "sleep 100\($0)" }, of: cluster, options: limit)
+            try await run.waits(for: "max-parallelism is 1")
+            try await TestCluster.wait("one step runs") { cluster.nodes.map(\.slots.current.running).reduce(0, +) == 1 }
+            await run.cancel()
+            await #expect(throws: BuildError.self) {
+                _ = try await Run(["true"], of: cluster, options: ["peerbuild.priority": "top"])
+            }
+        }
+    }
+
+    @Test func `a step killed for memory runs once more alone, and its memory is learned`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let other = try await Run(["echo here; sleep 1000"], of: cluster)
+            try await TestCluster.wait("another step runs") { other.screen.log.contains("here") }
+            try confine(cluster.nodes[0], mebibytes: 50)
+            let killed = try await Run([Self.hungry + " && sleep 0"], of: cluster)
+            try await killed.waits(for: "to run alone")
+            try confine(cluster.nodes[0], mebibytes: 150)
+            await other.cancel()
+            try await killed.task.value
+            #expect(killed.screen.log.contains("ran out of memory; the step runs once more, alone\n"))
+
+            let pair = try await Run((1...2).map { Self.hungry + " && sleep 100\($0)" }, of: cluster)
+            try await pair.waits(for: "waiting for memory on n0")
+            await pair.cancel()
+        }
+    }
+
+    @Test func `no step runs a third time, nor a second beyond its own limit`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let limited = try await Run(["echo begun; \(Self.hungry) | cat"], of: cluster, memory: 30 << 20)
+                .logOfFailure()
+            #expect(limited.contains("its own limit of memory of 30 MiB"))
+            try confine(cluster.nodes[0], mebibytes: 50)
+            let hopeless = try await Run(["echo begun; \(Self.hungry) || exit 2"], of: cluster).logOfFailure()
+            #expect(hopeless.contains("though no other step ran"))
+            #expect([limited, hopeless].map { $0.ranges(of: "begun").count } == [1, 2])
+        }
+    }
+}

@@ -1,0 +1,28 @@
+import Foundation
+import Images
+import OCI
+import Cluster
+import Interfaces
+import SwiftProtobuf
+import Testing
+
+@testable import Execution
+
+/// Statements on their way to the node that exports them.
+struct StatementMessageTests {
+    @Test func `arrive as they were, with the digests of their predicates`() throws {
+        let draft = StatementDraft(
+            name: "a.json", predicateType: "t",
+            predicate: Descriptor(mediaType: "application/json", digest: Digest.of([1]), size: 9),
+            subjects: [.exported(name: "x"), .named("n", digests: ["sha1": "ab"])], isInlineOnly: true, isCoreSBOM: true
+        )
+        let bytes: [UInt8] = try PeerMessage.statement(draft).serializedBytes()
+        var message = try Peerbuild_Peer_V1_ExportRequest.Statement(serializedBytes: bytes)
+        #expect(try PeerMessage.statements([message]) == [draft])
+        #expect(throws: PeerCallError.self) {
+            try PeerMessage.statements([Peerbuild_Peer_V1_ExportRequest.Statement](repeating: message, count: 2_000))
+        }
+        message.predicate = message.predicate.dropLast()
+        #expect(throws: PeerCallError.self) { try PeerMessage.statements([message]) }
+    }
+}

@@ -1,0 +1,126 @@
+import GRPCCore
+import Testing
+
+@testable import GRPCTransport
+
+/// What is decided without a connection.
+struct ValueTests {
+    @Test(arguments: [1, 2, 5, 6, 1_000])
+    func `messages are found however their bytes are cut`(piece: Int) throws {
+        let messages: [[UInt8]] = [[], [1], Array(0..<200), [], [9, 9]]
+        let bytes = messages.flatMap { MessageReader.prefix(count: $0.count) + $0 }
+        var reader = MessageReader(bytesMax: 200)
+        var found: [[UInt8]] = []
+        for start in stride(from: 0, to: bytes.count, by: piece) {
+            try bytes[start..<min(start + piece, bytes.count)].withUnsafeBytes {
+                try reader.take($0) { message, _ in found.append(message) }
+            }
+        }
+        #expect(found == messages)
+        #expect(!reader.isWithinMessage)
+    }
+
+    @Test
+    func `compressed and too large messages are faults`() {
+        var reader = MessageReader(bytesMax: 200)
+        #expect(throws: MessageReader.Fault.compressed) {
+            try [1, 0, 0, 0, 1].withUnsafeBytes { (bytes) in try reader.take(bytes) { _, _ in } }
+        }
+        reader = MessageReader(bytesMax: 200)
+        #expect(throws: MessageReader.Fault.tooLarge(bytes: 201, max: 200)) {
+            try [UInt8]([0, 0, 0, 0, 201]).withUnsafeBytes { try reader.take($0) { _, _ in } }
+        }
+    }
+
+    @Test
+    func `unsent messages come out as one run of bytes`() {
+        var unsent = UnsentBytes()
+        let messages: [[UInt8]] = [[1], [UInt8](repeating: 2, count: 20_000), []]
+        for message in messages { unsent.append(message: message) }
+        #expect(unsent.count == 20_001 + 15)
+        var bytes: [UInt8] = []
+        var room = [UInt8](repeating: 0, count: 4_099)
+        while unsent.count > 0 {
+            let count = room.withUnsafeMutableBytes { unsent.move(into: $0) }
+            bytes += room.prefix(count)
+        }
+        #expect(bytes == messages.flatMap { MessageReader.prefix(count: $0.count) + $0 })
+    }
+
+    @Test(arguments: [
+        ("plain", "plain"), ("100 %", "100 %25"), ("a\nb", "a%0Ab"), ("»", "%C2%BB"), ("", ""),
+    ])
+    func `status texts are escaped and read again`(text: String, escaped: String) {
+        #expect(StatusText.encoded(text) == escaped)
+        #expect(StatusText.decoded(escaped) == text)
+    }
+
+    @Test(arguments: [("%", "%"), ("%4", "%4"), ("%zz1", "%zz1"), ("%41%", "A%")])
+    func `what is no escape stays`(escaped: String, text: String) { #expect(StatusText.decoded(escaped) == text) }
+
+    @Test
+    func `only gRPC calls are taken`() {
+        let good = [
+            HeaderField(":method", "POST"), HeaderField(":path", "/a.B/C"),
+            HeaderField("content-type", "application/grpc+proto"), HeaderField("x", "1"),
+            HeaderField("y-bin", "AAE=,Ag"),
+        ]
+        guard case .call(let method, let metadata, .identity) = RequestHead.read(good) else {
+            Issue.record("refused")
+            return
+        }
+        #expect(method == MethodDescriptor(fullyQualifiedService: "a.B", method: "C"))
+        #expect(Array(metadata[stringValues: "x"]) == ["1"])
+        #expect(Array(metadata[binaryValues: "y-bin"]) == [[0, 1], [2]])
+        #expect(metadata.count == 3)
+
+        for (name, value, status) in [
+            (":method", "GET", "405"), ("content-type", "text/html", "415"),
+            ("content-type", "application/grpc-web", "415"),
+        ] {
+            let fields = good.map { $0.name == name ? HeaderField(name, value) : $0 }
+            guard case .refused(let answer) = RequestHead.read(fields) else {
+                Issue.record("\(name): \(value) was taken")
+                continue
+            }
+            #expect(answer[":status"] == status)
+        }
+        for (name, value) in [(":path", "/nothing"), (":path", "a/b"), (":path", "//"), ("grpc-encoding", "br")] {
+            let fields = good.filter { $0.name != name } + [HeaderField(name, value)]
+            guard case .refused(let answer) = RequestHead.read(fields) else {
+                Issue.record("\(name): \(value) was taken")
+                continue
+            }
+            #expect(answer["grpc-status"] == "12")
+        }
+    }
+
+    @Test
+    func `frames without content are allowed in proportion and at a rate`() {
+        let start = ContinuousClock.now
+        var guardian = FloodGuard(now: start)
+        func allowed(at now: ContinuousClock.Instant) -> Int {
+            var count = 0
+            while guardian.idleFrame(now: now) { count += 1 }
+            return count
+        }
+        #expect(allowed(at: start) == 10_000)
+        guardian.usefulFrame()
+        #expect(allowed(at: start) == 8)
+        #expect(allowed(at: start + .seconds(1)) == 100)
+    }
+
+    @Test
+    func `resets count only for calls without an answer`() {
+        let start = ContinuousClock.now
+        var guardian = FloodGuard(now: start)
+        func allowed() -> Int {
+            var count = 0
+            while guardian.unansweredReset(now: start) { count += 1 }
+            return count
+        }
+        #expect(allowed() == 1_000)
+        guardian.callAnswered()
+        #expect(allowed() == 1)
+    }
+}

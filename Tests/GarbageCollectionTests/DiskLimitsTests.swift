@@ -1,0 +1,129 @@
+import Interfaces
+import Testing
+
+@testable import GarbageCollection
+
+struct DiskLimitsTests {
+    private static let gigabyte: Int64 = 1_000_000_000
+
+    @Test func `without a word of the operator the cache has most of a small disk and 100 GB of a large one`() {
+        let small = DiskLimits().policies(on: 10 * Self.gigabyte)
+        #expect(small.count == 4 && small[0].filters.count == 3 && small[0].keepDuration == 48 * 3_600 * Self.gigabyte)
+        #expect(
+            small[2]
+                == CollectionPolicy(
+                    reservedBytes: Self.gigabyte, bytesMax: 8 * Self.gigabyte, freeBytesMin: 2 * Self.gigabyte))
+        #expect(small[1].keepDuration > 0 && small[1].bytesMax == small[2].bytesMax && small[3].takesAll)
+        let large = DiskLimits().policies(on: 1_000 * Self.gigabyte)[3]
+        #expect(large.reservedBytes == 10 * Self.gigabyte && large.bytesMax == 100 * Self.gigabyte)
+    }
+
+    @Test func `what the operator says counts alone, in bytes or as a share of the disk`() {
+        var limits = DiskLimits()
+        limits.maximum = .percent(60)
+        limits.minimumFree = .bytes(7)
+        #expect(limits.policies(on: 1_000)[2] == CollectionPolicy(bytesMax: 600, freeBytesMin: 7))
+        var policy = DiskLimits.Policy()
+        policy.filters = ["type==regular"]
+        policy.reserved = .percent(10)
+        limits.policies = [policy]
+        let own = CollectionPolicy(filters: ["type==regular"], reservedBytes: 100)
+        #expect(limits.policies(on: 1_000) == [own, CollectionPolicy(takesAll: true, freeBytesMin: 7)])
+        limits.minimumFree = nil
+        #expect(limits.policies(on: 1_000) == [own])
+        #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: 600, freeBytesMin: 100))
+    }
+
+    @Test func `a node that collects nothing still has a ceiling`() {
+        var limits = DiskLimits()
+        limits.collects = false
+        #expect(limits.policies(on: 1_000).isEmpty)
+        #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: nil, freeBytesMin: 100))
+        #expect(limits.ceiling(on: 1 << 50, share: 1 << 50).freeBytesMin == 2 << 30)
+    }
+
+    /// What goes of ten things of 10 bytes each on a disk of 1,000 whose other programs leave nothing free.
+    private static func removed(
+        for room: Int64 = 0, isUrgent: Bool = false, _ change: (inout DiskLimits) -> Void
+    ) throws -> (names: [String], hasRoom: Bool) {
+        var limits = DiskLimits()
+        change(&limits)
+        let things = (Int64(0)..<10).map { CacheUsage(id: "\($0)", kind: "regular", size: 10, created: $0) }
+        var plan = CollectionPlan(DiskUsageReport(records: things, freeBytes: 0, diskBytes: 1_000), now: 40)
+        let hasRoom = try plan.follow(limits, on: 1_000, for: room, isUrgent: isUrgent)
+        return (plan.removals.map(\.id), hasRoom)
+    }
+
+    @Test func `other programs that fill the disk do not cost the node its whole cache`() throws {
+        // A third of what they leave is free, and some more, so that the next step need not wait.
+        let ceiling = try Self.removed { $0.collects = false }
+        #expect(ceiling.names == ["0", "1", "2", "3", "4"] && ceiling.hasRoom)
+        // The usual policies leave what is reserved; one that wants more free than there can be leaves half.
+        #expect(try Self.removed { _ in }.names.count == 5)
+        #expect(try Self.removed { $0.minimumFree = .bytes(500) }.names.count == 5)
+        // This one can be made, and the operator wants it.
+        #expect(try Self.removed { $0.minimumFree = .bytes(90) }.names.count == 9)
+    }
+
+    @Test func `a little more free space does not cost a cache most of its room`() {
+        let usual = CollectionPolicy(freeBytesMin: 200)
+        for share in [Int64(198), 202, 398] {
+            #expect(usual.within(share, isAskedFor: false).freeBytesMin == share / 2)
+        }
+        #expect(usual.within(202, isAskedFor: true) == usual && usual.within(400, isAskedFor: false) == usual)
+    }
+
+    @Test func `a limit of nothing is none, and does not cost the node its cache`() throws {
+        for size in [DiskSpace.bytes(0), .percent(0)] {
+            var limits = DiskLimits()
+            (limits.maximum, limits.minimumFree, limits.reserved) = (size, size, size)
+            #expect(limits.policies(on: 1_000) == DiskLimits().policies(on: 1_000))
+            #expect(limits.ceiling(on: 1_000, share: 1_000).bytesMax == nil)
+        }
+        let thing = CacheUsage(id: "a", kind: "regular", size: 10, created: 0)
+        var plan = CollectionPlan(DiskUsageReport(records: [thing], freeBytes: 0), now: 40)
+        #expect(try plan.follow(DiskLimits(), on: 0, for: 0) && plan.removals.isEmpty)
+    }
+
+    @Test func `no more is reserved than the cache may have`() throws {
+        let kept = try Self.removed {
+            $0.reserved = .percent(50)
+            $0.maximum = .bytes(60)
+        }
+        #expect(kept.names == ["0", "1", "2", "3"])
+    }
+
+    @Test func `what the operator reserves stays even if other programs fill the disk`() throws {
+        let kept = try Self.removed {
+            $0.collects = false
+            $0.reserved = .bytes(100)
+        }
+        #expect(kept.names == [] && !kept.hasRoom)
+    }
+
+    @Test func `room that cannot be made costs nothing, unless work has failed for want of it`() throws {
+        let impossible = try Self.removed(for: 500) { $0.collects = false }
+        #expect(impossible.names.count == 5 && !impossible.hasRoom)
+        let urgent = try Self.removed(for: 500, isUrgent: true) { $0.collects = false }
+        #expect(urgent.names.count == 10 && !urgent.hasRoom)
+        let possible = try Self.removed(for: 30) { $0.collects = false }
+        #expect(possible.names.count == 8 && possible.hasRoom)
+    }
+
+    @Test(arguments: [(0, 900, 100, true), (1, 900, 100, false), (0, 901, 200, false), (50, 850, 150, true)])
+    func `work is admitted if the node and the disk stay below the ceiling with it`(
+        room: Int64, total: Int64, free: Int64, isAdmitted: Bool
+    ) {
+        let ceiling = DiskCeiling(bytesMax: 900, freeBytesMin: 100)
+        #expect(ceiling.admits(room, total: total, free: free) == isAdmitted)
+    }
+
+    @Test(arguments: [Int64(0), 10, 800, 5_000])
+    func `a collection for the ceiling leaves room for the work and for some more`(room: Int64) {
+        let ceiling = DiskCeiling(bytesMax: 900, freeBytesMin: 100)
+        let policy = ceiling.policy(for: room)
+        #expect(policy.takesAll && policy.keepDuration == 0 && policy.reservedBytes == 0 && policy.bytesMax > 0)
+        guard room < 900 else { return }
+        #expect(ceiling.admits(room + 10, total: policy.bytesMax, free: policy.freeBytesMin))
+    }
+}

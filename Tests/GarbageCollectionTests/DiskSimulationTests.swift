@@ -1,0 +1,127 @@
+import Interfaces
+import Testing
+
+@testable import GarbageCollection
+
+/// Days of builds on a small disk, from a seed.
+///
+/// Each step begins when the gauge and the plan have had their say, and writes at most what the ceiling keeps free. Other
+/// programs fill and free a part of the disk as they like.
+private struct SimulatedDisk {
+    static let capacity: Int64 = 1_000_000_000
+    static let stepBytesMax: Int64 = 90_000_000
+    static let othersMax: Int64 = 250_000_000
+    private static let second: Int64 = 1_000_000_000
+
+    var limits = DiskLimits()
+    private(set) var removed: [String] = []
+    private(set) var steps = 0
+    /// What must not happen; a test macro each time would take most of the run.
+    private(set) var faults: [String] = []
+    private var random: Seeded
+    private var things: [CacheUsage] = []
+    private var others: Int64 = 0
+    private var now: Int64 = 0
+    private var gauge = DiskGauge()
+
+    init(seed: UInt64) { random = Seeded(state: seed) }
+
+    private var total: Int64 { things.reduce(0) { $0 + $1.size } }
+    private var free: Int64 { Self.capacity - others - total }
+
+    /// A few steps on top of each other, perhaps on what an earlier build made; all of it is in use until the end.
+    mutating func build() throws {
+        var tip = Bool.random(using: &random) ? things.indices.randomElement(using: &random) : nil
+        var used: Set<String> = []
+        for _ in 0..<Int.random(in: 1...3, using: &random) {
+            if let tip { used.formUnion(use(from: tip)) }
+            now += Int64.random(in: 11...2_000, using: &random) * Self.second
+            others = Int64.random(in: 0...Self.othersMax, using: &random)
+            try makeRoom()
+            let size = Int64.random(in: 1...Self.stepBytesMax, using: &random)
+            if free < size { faults.append("step \(steps) found \(free) bytes free and writes \(size)") }
+            steps += 1
+            var thing = CacheUsage(id: "\(steps)", kind: kind, size: size, created: now)
+            thing.lastUsed = now
+            thing.isInUse = true
+            // Indices change when something goes.
+            thing.parents = used.max { (Int($0) ?? 0) < (Int($1) ?? 0) }.map { [$0] } ?? []
+            things.append(thing)
+            used.insert(thing.id)
+            tip = things.count - 1
+        }
+        for index in things.indices { things[index].isInUse = false }
+    }
+
+    private var kind: String { steps.isMultiple(of: 5) ? "exec.cachemount" : "regular" }
+
+    /// Marks a thing and what it was made from; returns their names.
+    private mutating func use(from index: Int) -> Set<String> {
+        var names: Set<String> = []
+        var next: Int? = index
+        while let place = next {
+            things[place].isInUse = true
+            things[place].lastUsed = now
+            names.insert(things[place].id)
+            next = things[place].parents.first.flatMap { parent in things.firstIndex { $0.id == parent } }
+        }
+        return names
+    }
+
+    private mutating func makeRoom() throws {
+        let own = gauge.total(whenFree: free) ?? total
+        let ceiling = limits.ceiling(on: Self.capacity, share: own + free)
+        gauge.noteWork()
+        guard gauge.needsCollection(for: 0, free: free, below: ceiling, now: now) || gauge.isDue(at: now) else {
+            return
+        }
+        let report = DiskUsageReport(records: things, freeBytes: free, diskBytes: Self.capacity)
+        var plan = CollectionPlan(report, now: now)
+        let hasRoom = try plan.follow(limits, on: Self.capacity, for: 0)
+        for thing in plan.removals {
+            things.removeAll { $0.id == thing.id }
+            let hasChild = things.contains { $0.parents == [thing.id] }
+            if thing.isInUse || hasChild { faults.append("\(thing.id) went though it was needed") }
+        }
+        removed += plan.removals.map(\.id)
+        if plan.total != total || plan.free != free { faults.append("the plan counts otherwise") }
+        gauge.note(total: plan.total(whenFree: free), free: free)
+        gauge.collected(since: now, at: now, hasRoom: hasRoom)
+        if let bytesMax = ceiling.bytesMax, total > bytesMax, hasRoom { faults.append("\(total) bytes are too many") }
+    }
+}
+
+/// SplitMix64.
+private struct Seeded: RandomNumberGenerator {
+    var state: UInt64
+
+    mutating func next() -> UInt64 {
+        state &+= 0x9E37_79B9_7F4A_7C15
+        var mixed = (state ^ (state >> 30)) &* 0xBF58_476D_1CE4_E5B9
+        mixed = (mixed ^ (mixed >> 27)) &* 0x94D0_49BB_1331_11EB
+        return mixed ^ (mixed >> 31)
+    }
+}
+
+struct DiskSimulationTests {
+    private static func run(_ seed: UInt64, _ change: (inout DiskLimits) -> Void = { _ in }) throws -> SimulatedDisk {
+        var disk = SimulatedDisk(seed: seed)
+        change(&disk.limits)
+        for _ in 0..<30 { try disk.build() }
+        #expect(disk.faults == [])
+        return disk
+    }
+
+    @Test(arguments: UInt64(0)..<6)
+    func `no step finds the disk full, and nothing in use goes`(seed: UInt64) throws {
+        #expect(try !Self.run(seed).removed.isEmpty)
+        _ = try Self.run(seed) { $0.maximum = .percent(50) }
+    }
+
+    @Test(arguments: UInt64(0)..<2)
+    func `the ceiling alone is enough`(seed: UInt64) throws {
+        #expect(try !Self.run(seed) { $0.collects = false }.removed.isEmpty)
+    }
+
+    @Test func `one seed has one outcome`() throws { #expect(try Self.run(7).removed == Self.run(7).removed) }
+}

@@ -1,0 +1,74 @@
+import Foundation
+import Interfaces
+import Testing
+
+@testable import GitSource
+
+/// Builds that want the same repository at once.
+@Suite(.timeLimit(.minutes(1))) struct RepositoryStoreTests {
+    private static func with(
+        patience: Duration, _ body: (_ store: RepositoryStore, _ scratch: String) async throws -> Void
+    ) async throws {
+        let root = FileManager.default.temporaryDirectory.path + "/peerbuild-repositories-" + UUID().uuidString
+        defer { try? FileManager.default.removeItem(atPath: root) }
+        try await body(try RepositoryStore(root: root, patience: patience), root + "/scratch")
+    }
+
+    /// A fetch that only makes the directory, after `work`.
+    private static func need(
+        showing progress: @escaping @Sendable (String) -> Void = { _ in },
+        _ work: @escaping @Sendable () async throws -> Void
+    ) throws -> RepositoryStore.Need {
+        RepositoryStore.Need(
+            remote: try GitRemote("https://h/r"), kind: "sha1",
+            isMet: { FileManager.default.fileExists(atPath: $0) },
+            fetch: { path in
+                try await work()
+                try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: false)
+            },
+            progress: { text, _, _, _, _ in progress(text) })
+    }
+
+    @Test func `a build says what it waits for, leaves when it is cancelled, and another one's fetch goes on`()
+        async throws
+    {
+        try await Self.with(patience: .seconds(60)) { store, scratch in
+            let (begun, mayEnd, shown) = (Promise<Void>(), Promise<Void>(), Promise<String>())
+            let first = try Self.need {
+                begun.fulfil(())
+                try await mayEnd.value
+            }
+            async let path = store.withRepository(for: first, scratch: scratch) { $0 }
+            try await begun.value
+            let other = try Self.need(showing: { shown.fulfil($0) }) { Issue.record("it was fetched twice") }
+            let cancelled = Task { try await store.withRepository(for: other, scratch: scratch) { $0 } }
+            #expect(try await shown.value == "waiting for another build that fetches https://h/r")
+            cancelled.cancel()
+            await #expect(throws: CancellationError.self) { try await cancelled.value }
+            async let later = store.withRepository(for: other, scratch: scratch) { $0 }
+            mayEnd.fulfil(())
+            let paths = try await [path, later]
+            #expect(paths[0] == paths[1])
+            let uses = await store.usage().map { $0.isInUse }
+            #expect(uses == [false])
+        }
+    }
+
+    @Test func `who has waited long enough fetches into a repository of its own`() async throws {
+        try await Self.with(patience: .milliseconds(1)) { store, scratch in
+            let (begun, mayEnd) = (Promise<Void>(), Promise<Void>())
+            let first = try Self.need {
+                begun.fulfil(())
+                try await mayEnd.value
+            }
+            async let path = store.withRepository(for: first, scratch: scratch) { $0 }
+            try await begun.value
+            let other = try Self.need {}
+            let own = try await store.withRepository(for: other, scratch: scratch) { $0 }
+            #expect(own.hasPrefix(scratch))
+            mayEnd.fulfil(())
+            let shared = try await path
+            #expect(shared != own)
+        }
+    }
+}

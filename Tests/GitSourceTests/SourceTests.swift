@@ -1,0 +1,216 @@
+import Foundation
+import OCI
+import Interfaces
+import RegistryFixtures
+import Snapshots
+import Testing
+
+@testable import GitSource
+
+/// Real repositories, read by the real git over loopback.
+@Suite(.timeLimit(.minutes(2))) struct SourceTests {
+    private final class Session: StepSession {
+        let secrets: [String: String]
+        init(_ secrets: [String: String] = [:]) { self.secrets = secrets }
+        func secret(_ id: String) async throws -> [UInt8]? { secrets[id].map { Array($0.utf8) } }
+        func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
+        func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw GitError.noSSHAgent(id) }
+        func hasSSHAgent(_ id: String) async throws -> Bool { false }
+    }
+
+    /// A node's stores in a temporary directory.
+    private struct Node {
+        let directory: String
+        let snapshots: SnapshotStore
+        let source: GitSource
+
+        init() throws {
+            let directory = FileManager.default.temporaryDirectory.path + "/peerbuild-git-" + UUID().uuidString
+            self.directory = directory
+            try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+            snapshots = try SnapshotStore(root: directory + "/snapshots")
+            source = try GitSource(
+                snapshots: snapshots, directory: directory + "/git", blobPath: { "\(directory)/\($0.hex)" },
+                lender: { _, _, body in try await body("/nonexistent") })
+        }
+
+        /// The files of a source, by their paths.
+        func files(
+            _ repository: ServedRepository, _ fragment: String = "", _ attributes: [String: String] = [:],
+            session: Session = Session()
+        ) async throws -> [String: String] {
+            let request = try GitRequest(
+                identifier: repository.identifier + fragment,
+                attributes: attributes.merging(["git.fullurl": repository.url]) { own, _ in own })
+            let context = OperationContext(session: session)
+            let revision = try await source.resolve(request, context: context)
+            let view = try snapshots.view(of: try await source.tree(request, revision, context: context))
+            defer { view.release() }
+            var files: [String: String] = [:]
+            for path in try FileManager.default.subpathsOfDirectory(atPath: view.path) where !path.hasPrefix(".git/") {
+                files[path] =
+                    FileManager.default.contents(atPath: view.path + "/" + path)
+                    .map { String(decoding: $0, as: UTF8.self) } ?? ""
+            }
+            return files
+        }
+    }
+
+    private static func with(
+        objectFormat: String = "sha1", admits: @escaping @Sendable (LoopbackHTTPServer.Request) -> Bool = { _ in true },
+        _ body: (Node, ServedRepository) async throws -> Void
+    ) async throws {
+        let node = try Node()
+        defer { try? FileManager.default.removeItem(atPath: node.directory) }
+        let repository = try await ServedRepository.start(objectFormat: objectFormat, admits: admits)
+        do { try await body(node, repository) } catch {
+            try await repository.stop()
+            throw error
+        }
+        try await repository.stop()
+    }
+
+    @Test(arguments: ["sha1", "sha256"])
+    func `branches, tags, commits and directories are read`(objectFormat: String) async throws {
+        try await Self.with(objectFormat: objectFormat) { node, repository in
+            let first = try repository.commit(["note": "first", "sub/dir/file": "deep"])
+            try repository.git("tag", "-a", "v1", "-m", "v1")
+            try repository.commit(["note": "second"])
+            #expect(try await node.files(repository)["note"] == "second")
+            #expect(try await node.files(repository, "#v1")["note"] == "first")
+            #expect(try await node.files(repository, "#" + first)["note"] == "first")
+            #expect(try await node.files(repository, "#v1:sub/dir") == ["file": "deep"])
+            let kept = try await node.files(repository, "#v1", ["git.keepgitdir": "true"])
+            #expect(kept[".git"] != nil && kept["note"] == "first")
+            await #expect(throws: GitError.self) { try await node.files(repository, "#v1:note") }
+            await #expect(throws: GitError.self) { try await node.files(repository, "#v2") }
+            await #expect(throws: GitError.self) { try await node.files(repository, "#v1", ["git.checksum": "0123"]) }
+        }
+    }
+
+    @Test func `a session sees one commit, and a second fetch asks only for what is new`() async throws {
+        try await Self.with { node, repository in
+            try repository.commit(["note": "first"])
+            let session = Session()
+            #expect(try await node.files(repository, session: session)["note"] == "first")
+            try repository.commit(["note": "second"])
+            #expect(try await node.files(repository, session: session)["note"] == "first")
+            let asked = repository.server.requests.count
+            #expect(try await node.files(repository, session: session)["note"] == "first")
+            #expect(repository.server.requests.count == asked)
+            #expect(try await node.files(repository)["note"] == "second")
+            #expect(await node.source.store.usage().count == 1)
+        }
+    }
+
+    @Test func `only the client's token opens a private repository`() async throws {
+        let login = "basic " + Data("x-access-token:secret".utf8).base64EncodedString()
+        try await Self.with(admits: { $0.header("Authorization") == login }) { node, repository in
+            try repository.commit(["note": "private"])
+            let names = ["git.authtokensecret": "GIT_AUTH_TOKEN", "git.authheadersecret": "GIT_AUTH_HEADER"]
+            let secrets = ["GIT_AUTH_TOKEN.\(repository.server.host)": "secret\n", "GIT_AUTH_TOKEN": "other"]
+            #expect(try await node.files(repository, "", names, session: Session(secrets))["note"] == "private")
+            await #expect(throws: GitError.self) { try await node.files(repository, "", names) }
+        }
+    }
+
+    @Test func `where submodules may be private, only the same login shares files`() async throws {
+        try await Self.with { node, repository in
+            let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = ../s.git\n"])
+            func identity(_ token: String?, _ more: [String: String] = [:]) async throws -> [String] {
+                let names = ["git.fullurl": repository.url, "git.authtokensecret": "token"]
+                let request = try GitRequest(
+                    identifier: repository.identifier, attributes: names.merging(more) { own, _ in own })
+                let session = Session(token.map { ["token": $0] } ?? [:])
+                return try await node.source.identify(request, context: OperationContext(session: session))
+                    .identity(of: request)
+            }
+            // So far there is only a list.
+            let listed = [try await identity("a"), try await identity("b")]
+            #expect(listed[0] == listed[1])
+            try FileManager.default.createDirectory(
+                atPath: repository.directory + "/s", withIntermediateDirectories: false)
+            try repository.git("update-index", "--add", "--cacheinfo", "160000,\(first),s")
+            try repository.commit([:])
+            let identities = [try await identity("a"), try await identity("b"), try await identity(nil)]
+            #expect(Set(identities).count == 3)
+            let again = try await identity("a")
+            #expect(again == identities[0])
+            let without = ["git.skipsubmodules": "true"]
+            let plain = [try await identity("a", without), try await identity(nil, without)]
+            #expect(plain[0] == plain[1])
+        }
+    }
+
+    @Test func `submodules that only git can find keep nobody from the repository`() async throws {
+        try await Self.with { node, repository in
+            let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = host:s\n"])
+            try FileManager.default.createDirectory(
+                atPath: repository.directory + "/s", withIntermediateDirectories: false)
+            try repository.git("update-index", "--add", "--cacheinfo", "160000,\(first),s")
+            let commit = try repository.commit([:])
+            let request = try GitRequest(
+                identifier: repository.identifier,
+                attributes: ["git.fullurl": repository.url, "git.authtokensecret": "token"])
+            let anonymous = try await node.source.identify(request, context: OperationContext(session: Session()))
+            #expect(await node.source.store.usage().isEmpty, "the files are another node's to fetch")
+            let session = Session(["token": "a"])
+            let revision = try await node.source.identify(request, context: OperationContext(session: session))
+            #expect(anonymous.object == commit && revision.object == commit)
+        }
+    }
+
+    @Test func `a git that was killed leaves nothing behind`() async throws {
+        try await Self.with { node, repository in
+            try repository.commit(["note": "first"])
+            #expect(try await node.files(repository)["note"] == "first")
+            let name = try #require(await node.source.store.usage().first?.name)
+            let kept = node.directory + "/git/repositories/" + name
+            for name in ["/peerbuild-unfinished", "/shallow.lock", "/objects/pack/tmp_pack_x"] {
+                try Data("x".utf8).write(to: URL(fileURLWithPath: kept + name))
+            }
+            try repository.commit(["note": "second"])
+            #expect(try await node.files(repository)["note"] == "second")
+            #expect(!FileManager.default.fileExists(atPath: kept + "/objects/pack/tmp_pack_x"))
+            #expect(!FileManager.default.fileExists(atPath: kept + "/peerbuild-unfinished"))
+        }
+    }
+
+    @Test func `a link is no way out of the repository, and hooks and filters do not run`() async throws {
+        try await Self.with { node, repository in
+            try FileManager.default.createSymbolicLink(
+                atPath: repository.directory + "/out", withDestinationPath: "/etc")
+            let mark = node.directory + "/mark"
+            try repository.commit([
+                ".gitattributes": "* filter=x\n", "note": "text",
+                ".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = /etc\n\tupdate = !touch \(mark)\n",
+            ])
+            await #expect(throws: GitError.self) { try await node.files(repository, "#main:out") }
+            let files = try await node.files(repository, "", ["git.skipsubmodules": "true"])
+            #expect(files["note"] == "text")
+            _ = try? await node.files(repository)
+            #expect(!FileManager.default.fileExists(atPath: mark))
+        }
+    }
+
+    @Test func `a bundle holds the ref, and takes the place of the remote`() async throws {
+        try await Self.with { node, repository in
+            let commit = try repository.commit(["note": "text"])
+            let request = try GitRequest(
+                identifier: repository.identifier + "#main",
+                attributes: ["git.fullurl": repository.url, "git.checkoutbundle": "true"])
+            let context = OperationContext(session: Session())
+            let revision = try await node.source.resolve(request, context: context)
+            let view = try node.snapshots.view(of: try await node.source.tree(request, revision, context: context))
+            defer { view.release() }
+            let digest = String(repeating: "b", count: 64)
+            try FileManager.default.copyItem(atPath: view.path + "/bundle", toPath: node.directory + "/" + digest)
+            let asked = repository.server.requests.count
+            let attributes = ["git.bundle": "oci-layout+blob://a@sha256:" + digest, "git.checksum": commit]
+            for ref in ["#main", "#" + commit, ""] {
+                #expect(try await node.files(repository, ref, attributes) == ["note": "text"])
+            }
+            #expect(repository.server.requests.count == asked)
+        }
+    }
+}

@@ -1,0 +1,108 @@
+import RemoteCache
+import Images
+import OCI
+import Interfaces
+import Testing
+
+/// The attributes of `--cache-to` and `--cache-from`.
+@Suite struct CacheTargetTests {
+    private static let bucket = [
+        "bucket": "b", "region": "r", "access_key_id": "i", "secret_access_key": "s",
+    ]
+
+    private func exporting(_ type: String, _ attributes: [String: String]) throws -> CacheTarget {
+        try CacheTarget(exporting: CacheOption(type: type, attributes: attributes))
+    }
+
+    private func importing(_ type: String, _ attributes: [String: String]) throws -> CacheTarget {
+        try CacheTarget(importing: CacheOption(type: type, attributes: attributes))
+    }
+
+    private func address(_ place: BucketPlace) -> String {
+        place.origin.scheme + place.origin.host + place.origin.path
+    }
+
+    @Test func `an export has BuildKit's defaults`() throws {
+        let target = try exporting("registry", ["ref": "example.com/cache"])
+        let reference = try Reference(parsing: "example.com/cache:latest")
+        #expect(target.place == .registry(reference, isInsecure: false))
+        #expect(target.mode == .min && !target.ignoresErrors && !target.isCompressionForced)
+        #expect(target.layout.usesOCITypes && target.layout.isImageManifest)
+        #expect(target.compression == LayerCompression(.gzip))
+        #expect(target.remarks.isEmpty)
+    }
+
+    @Test func `all attributes of an export count`() throws {
+        let target = try exporting(
+            "local",
+            [
+                "dest": "/cache", "mode": "max", "ignore-error": "true", "compression": "zstd",
+                "compression-level": "9",
+                "force-compression": "1", "oci-mediatypes": "false",
+            ])
+        #expect(target.place == .directory("/cache", manifest: nil))
+        #expect(target.mode == .max && target.ignoresErrors && target.isCompressionForced)
+        #expect(!target.layout.usesOCITypes && !target.layout.isImageManifest)
+        #expect(target.compression == LayerCompression(.zstd, level: 9))
+    }
+
+    @Test func `an attribute that nobody knows is told`() throws {
+        let target = try exporting("registry", ["ref": "example.com/cache", "mod": "max"])
+        #expect(target.remarks == ["attribute mod of a cache of type registry is not known and has no effect"])
+    }
+
+    @Test func `a bucket has its names, prefixes and address`() throws {
+        let more = [
+            "name": "one;two", "prefix": "p/", "endpoint_url": "http://localhost:9000/", "touch_refresh": "1h30m",
+        ]
+        guard case .bucket(var place) = try exporting("s3", Self.bucket.merging(more) { $1 }).place else {
+            Issue.record("no bucket")
+            return
+        }
+        #expect(place.names == ["one", "two"])
+        #expect(place.manifestsPrefix == "p/manifests/" && place.blobsPrefix == "p/blobs/")
+        #expect(place.refresh == .seconds(5400))
+        #expect(address(place) == "http://b.localhost:9000")
+        place.usesPathStyle = true
+        #expect(address(place) == "http://localhost:9000/b")
+        place.endpoint = nil
+        #expect(address(place) == "https://b.s3.r.amazonaws.com")
+        place.bucket = "with.dots"
+        #expect(address(place) == "https://s3.r.amazonaws.com/with.dots")
+    }
+
+    @Test(
+        arguments: [
+            ("registry", [:], "missing ref"),
+            ("local", [:], "local cache exporter requires dest"),
+            ("local", ["dest": "é"], "contains value with non-printable ASCII characters"),
+            ("gha", [:], "token not set for github actions cache"),
+            ("gha", ["token": "t"], "url not set for github actions cache"),
+            ("gha", ["token": "t", "url": "https://old.example/"], "url_v2"),
+            ("s3", [:], "bucket ($AWS_BUCKET) not set for s3 cache"),
+            ("s3", ["bucket": "b"], "region ($AWS_REGION) not set for s3 cache"),
+            ("azblob", [:], "azblob are not supported"),
+            ("ftp", [:], "unknown cache exporter: \"ftp\""),
+            ("registry", ["ref": "a/b", "mode": "most"], "use min or max"),
+            ("registry", ["ref": "a/b", "ignore-error": "perhaps"], "use true or false"),
+            (
+                "registry", ["ref": "a/b", "oci-mediatypes": "false", "image-manifest": "true"],
+                "OCI mediatypes are required"
+            ),
+            ("registry", ["ref": "a/b", "compression": "lzma"], "use uncompressed, gzip, estargz or zstd"),
+        ] as [(String, [String: String], String)])
+    func `a wrong export is refused in words that help`(
+        _ type: String, _ attributes: [String: String], _ words: String
+    ) {
+        let error = #expect(throws: (any Error).self) { try exporting(type, attributes) }
+        #expect("\(error.map { "\($0)" } ?? "")".contains(words))
+    }
+
+    @Test func `an import names its place`() throws {
+        let digest = Digest.of([1])
+        let target = try importing("local", ["src": "/cache", "digest": digest.description])
+        #expect(target.place == .directory("/cache", manifest: digest))
+        #expect(throws: CacheOptionError.self) { try importing("local", ["src": "/cache"]) }
+        #expect(throws: CacheOptionError.self) { try importing("inline", [:]) }
+    }
+}

@@ -1,0 +1,63 @@
+import Foundation
+import OCI
+import Registry
+import RegistryFixtures
+import Synchronization
+import Testing
+
+@testable import RemoteCache
+
+/// Caches in GitHub's cache service, which a small server plays.
+@Suite struct GitHubCacheTests {
+    private func place(_ host: String) throws -> GitHubPlace {
+        let attributes = ["token": GitHubCacheServer.token, "url_v2": "http://\(host)/", "scope": "test"]
+        return try GitHubPlace(CacheAttributes(values: attributes))
+    }
+
+    @Test func `a cache comes back, and a later one takes its place`() async throws {
+        let service = GitHubCacheServer()
+        let server = try await LoopbackHTTPServer.start { service.answer($0) }
+        let cache = try GitHubCache(place(server.host))
+        #expect(try await cache.caches().isEmpty)
+        _ = try await ExchangedCache().exchange(cache, cache)
+        _ = try await cache.finish(CacheConfig(), blobs: [:])
+        #expect(try await cache.caches().map(\.config) == [CacheConfig()])
+        let branch = Digest.of("refs/heads/main".utf8).hex.prefix(8)
+        let keys = service.stored.map(\.key)
+        #expect(keys.suffix(2) == ["index-test-1-\(branch)#1", "index-test-1-\(branch)#2"])
+        try await server.stop()
+    }
+
+    @Test func `a blob that is lost before it is sent takes no key`() async throws {
+        struct Lost: Error {}
+        let service = GitHubCacheServer()
+        let server = try await LoopbackHTTPServer.start { service.answer($0) }
+        let cache = try GitHubCache(place(server.host))
+        let blob = Descriptor(mediaType: "application/octet-stream", digest: Digest.of([1]), size: 1)
+        await #expect(throws: Lost.self) { try await cache.write(blob) { throw Lost() } }
+        #expect(service.stored.isEmpty)
+        try await server.stop()
+    }
+
+    @Test func `a large blob is sent in blocks, and only once`() async throws {
+        let server = GitHubCacheServer()
+        let http = try await LoopbackHTTPServer.start { server.answer($0) }
+        var service = GitHubService(try place(http.host))
+        service.partBytes = 10
+        let bytes = Array("a blob of more than two blocks".utf8)
+        #expect(try await service.save("key") { BlobSource(bytes + [0]) })
+        #expect(try await !service.save("key") { BlobSource(bytes) })
+        #expect(server.stored.map(\.bytes) == [bytes + [0]])
+        #expect(http.requests.filter { $0.target.contains("comp=block&") }.map(\.body.count) == [10, 10, 10, 1])
+        try await http.stop()
+    }
+
+    @Test func `a token says which branches it is for`() throws {
+        let token = try GitHubToken(GitHubCacheServer.token)
+        #expect(token.scopes == [GitHubToken.Scope(name: "refs/heads/main", isWritable: true)])
+        #expect(token.writableScope == "refs/heads/main")
+        for wrong in ["", "a.b.c", "e30.e30.e30"] {
+            #expect(throws: CacheOptionError.self) { try GitHubToken(wrong) }
+        }
+    }
+}
