@@ -125,7 +125,7 @@ struct AntiEntropy: Sendable {
     // MARK: By datagrams
 
     /// The other's state hash differs from this node's.
-    mutating func repair(_ origin: Origin, _ pulse: Pulse, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func repair(_ origin: Origin, _ pulse: ProbePayload, at now: MonotonicInstant, as local: inout LocalNode) {
         let difference = abs(Int(pulse.upCount) - min(local.table.up.count, Int(UInt16.max)))
         let isStranger = !local.table.knows(origin)
         let isFar = difference > Self.farCount || isStranger

@@ -29,10 +29,10 @@ extension MemberTable {
     }
 
     /// All that is known of the members in one bucket, the down included, by id.
-    func standings(inBucket index: Int, of count: Int) -> [Standing] {
+    func standings(inBucket index: Int, of count: Int) -> [NodeCondition] {
         ids.filter { Buckets.index(of: $0, count: count) == index }.sorted().compactMap { id in
             self[id].map {
-                Standing(
+                NodeCondition(
                     id: id, bootID: $0.member.bootID, incarnation: $0.member.incarnation, state: $0.member.state)
             }
         }

@@ -130,7 +130,7 @@ enum Codec {
 
     private static func decodeBody(of type: RecordType, from reader: inout ByteReader) throws(CodecError) -> Record {
         switch type {
-        case .ping: return .ping(try Pulse(from: &reader))
+        case .ping: return .ping(try ProbePayload(from: &reader))
         case .ack: return try decodeAck(from: &reader)
         case .echo:
             return .echo(
@@ -156,13 +156,13 @@ enum Codec {
             let index: UInt16 = try reader.read()
             let count: UInt16 = try reader.read()
             guard index < count, count <= Buckets.countMax else { throw .outOfRange(field: "bucket") }
-            var standings: [Standing] = []
+            var standings: [NodeCondition] = []
             while reader.remaining > 0 {
                 let id = PeerID(rawValue: try reader.read())
                 let bootID: UInt64 = try reader.read()
                 let incarnation: UInt32 = try reader.read()
                 guard let state = Member.State(rawValue: try reader.read()) else { throw .invalid(field: "state") }
-                standings.append(Standing(id: id, bootID: bootID, incarnation: incarnation, state: state))
+                standings.append(NodeCondition(id: id, bootID: bootID, incarnation: incarnation, state: state))
             }
             return .bucket(index: index, of: count, standings)
         case .want:
@@ -189,7 +189,7 @@ enum Codec {
             return .user(
                 UserRecord(
                     origin: origin, bootID: bootID, sequence: sequence, bytes: bytes, isUrgent: type == .user))
-        case .holdings: return .holdings(try Holdings(from: &reader))
+        case .holdings: return .holdings(try CacheSummary(from: &reader))
         case .direct:
             guard reader.remaining > 0, reader.remaining <= Membership.directRecordBytesMax else {
                 throw .outOfRange(field: "direct record")
@@ -209,7 +209,7 @@ enum Codec {
 
     private static func decodeAck(from reader: inout ByteReader) throws(CodecError) -> Record {
         let incarnation: UInt32 = try reader.read()
-        let pulse = try Pulse(from: &reader)
+        let pulse = try ProbePayload(from: &reader)
         return .ack(incarnation: incarnation, pulse, seenAt: try decodeSeenAt(from: &reader))
     }
 
@@ -233,7 +233,7 @@ enum Codec {
         writer.append(incarnation)
     }
 
-    private static func encode(_ standing: Standing, into writer: inout ByteWriter) {
+    private static func encode(_ standing: NodeCondition, into writer: inout ByteWriter) {
         encode(standing.id, standing.bootID, standing.incarnation, into: &writer)
         writer.append(standing.state.rawValue)
     }

@@ -32,7 +32,7 @@ struct Dissemination: Sendable {
     /// The layer above repairs what is lost.
     static let userItemsMax = 512
 
-    private var queues = [NewsQueue(), NewsQueue(), NewsQueue()]
+    private var queues = [BroadcastQueue(), BroadcastQueue(), BroadcastQueue()]
     private var deficits = [0, 0, 0]
     private static let weights = [4, 2, 2]
     private static let weightsSum = 8

@@ -27,8 +27,8 @@ extension LocalNode {
 
     // MARK: Pings and answers
 
-    func pulse(_ number: UInt32) -> Pulse {
-        Pulse(
+    func pulse(_ number: UInt32) -> ProbePayload {
+        ProbePayload(
             number: number, stateHash: table.stateHash, upCount: UInt16(clamping: table.up.count),
             mapRoot: mapRoots.own, load: ownLoad)
     }
@@ -70,7 +70,7 @@ extension LocalNode {
     }
 
     /// Answers a ping that came in a datagram of so many bytes.
-    mutating func answer(_ pulse: Pulse, to origin: Origin, bytes: Int, at now: MonotonicInstant) {
+    mutating func answer(_ pulse: ProbePayload, to origin: Origin, bytes: Int, at now: MonotonicInstant) {
         guard let entry = table[origin.id], table.isExpected(origin) else {
             return outbox.send([shortAnswer(pulse.number, to: origin, bytes: bytes)], to: origin.source)
         }
@@ -158,7 +158,7 @@ extension LocalNode {
     // MARK: Load and holdings of others
 
     /// Takes what a ping or an ack says of its sender beside the membership.
-    mutating func learn(_ pulse: Pulse, of origin: Origin, at now: MonotonicInstant) {
+    mutating func learn(_ pulse: ProbePayload, of origin: Origin, at now: MonotonicInstant) {
         learn(pulse.load, of: origin.id, bootID: origin.bootID, age: .zero, passingOn: false, at: now)
         guard table.knows(origin) else { return }
         if mapRoots.differs(pulse.mapRoot, at: now, period: configuration.period) {
@@ -191,7 +191,7 @@ extension LocalNode {
         outbox.effects.append(.report(MemberChange(kind: .load, member: member)))
     }
 
-    mutating func learn(_ holdings: Holdings, of peer: PeerID, bootID: UInt64) {
+    mutating func learn(_ holdings: CacheSummary, of peer: PeerID, bootID: UInt64) {
         guard peer != id, let entry = table[peer], entry.member.bootID == bootID, entry.member.holdings != holdings
         else { return }
         table.updateHoldings(holdings, of: peer)

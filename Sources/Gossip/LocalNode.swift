@@ -172,7 +172,7 @@ struct LocalNode: Sendable {
         outbox.gossip(.load(id, bootID: bootID, next, age: .zero), as: .load(id), pushing: isPushed, at: now)
     }
 
-    mutating func changeHoldings(_ holdings: Holdings) {
+    mutating func changeHoldings(_ holdings: CacheSummary) {
         guard holdings != own.holdings else { return }
         holdingsVersion += 1
         table.updateHoldings(holdings, of: id)

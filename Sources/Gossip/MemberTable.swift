@@ -11,7 +11,7 @@ struct MemberTable: Sendable {
         /// Probes in a row that only a stream answered.
         var streamOnly: UInt8 = 0
         /// When it came back from the dead lately, to damp a flapper.
-        var returns = Returns()
+        var returns = FlapCounter()
         /// When it died or left, nil while it is up.
         var downSince: MonotonicInstant?
         /// Where it was reached last, else where it says.
@@ -140,7 +140,7 @@ struct MemberTable: Sendable {
         }
     }
 
-    mutating func updateHoldings(_ holdings: Holdings, of id: PeerID) { update(id) { $0.member.holdings = holdings } }
+    mutating func updateHoldings(_ holdings: CacheSummary, of id: PeerID) { update(id) { $0.member.holdings = holdings } }
 
     /// Notes that the peer has been sent this node's holdings in their present version.
     mutating func holdingsTold(_ version: UInt32, to id: PeerID) { update(id) { $0.holdingsTold = version } }

@@ -25,7 +25,7 @@ extension Membership {
         case exchangeRequested(token: UInt64, [UInt8])
         /// This node's load; `sequence` and the flags that the membership sets itself are filled in here.
         case loadChanged(LoadRecord)
-        case holdingsChanged(Holdings)
+        case holdingsChanged(CacheSummary)
         /// Root over the cache maps that this node knows; equal maps have equal roots.
         case mapRootChanged(UInt32)
         case draining(Bool)

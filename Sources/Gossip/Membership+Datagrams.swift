@@ -84,7 +84,7 @@ extension Membership {
         }
     }
 
-    private mutating func pingReceived(_ pulse: Pulse, bytes: Int, from origin: Origin, at now: MonotonicInstant) {
+    private mutating func pingReceived(_ pulse: ProbePayload, bytes: Int, from origin: Origin, at now: MonotonicInstant) {
         local.learn(pulse, of: origin, at: now)
         local.answer(pulse, to: origin, bytes: bytes, at: now)
         // A stranger: its own question is the only sign that there is somebody.

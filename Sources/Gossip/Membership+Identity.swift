@@ -61,7 +61,7 @@ extension Membership {
     }
 
     /// What another table says of this node.
-    mutating func hearOfSelf(_ standing: Standing, from origin: Origin, at now: MonotonicInstant) {
+    mutating func hearOfSelf(_ standing: NodeCondition, from origin: Origin, at now: MonotonicInstant) {
         guard standing.bootID == local.bootID else {
             // Only the whole record says where the other process is.
             if standing.bootID < local.bootID {

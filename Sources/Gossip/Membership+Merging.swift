@@ -186,7 +186,7 @@ extension Membership {
 
     /// Compares one bucket with this node's own: asks for what is newer there, tells what is newer here.
     mutating func bucketReceived(
-        _ index: UInt16, of count: UInt16, _ standings: [Standing], from origin: Origin, at now: MonotonicInstant
+        _ index: UInt16, of count: UInt16, _ standings: [NodeCondition], from origin: Origin, at now: MonotonicInstant
     ) {
         guard local.stage == .running, local.table.knows(origin), count & (count - 1) == 0 else { return }
         var wanted: [PeerID] = []

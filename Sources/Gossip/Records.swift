@@ -85,7 +85,7 @@ struct UserRecord: Hashable, Sendable {
 }
 
 /// What a probe and its answer share: a look at the sender's table and its load.
-struct Pulse: Hashable, Sendable {
+struct ProbePayload: Hashable, Sendable {
     /// Random; the ack repeats it, so that an old or forged ack matches nothing.
     var number: UInt32
     /// XOR over the members that are up; see `MemberTable.stateHash`.
@@ -124,7 +124,7 @@ struct Pulse: Hashable, Sendable {
 }
 
 /// What one node knows of a member, in short.
-struct Standing: Hashable, Sendable {
+struct NodeCondition: Hashable, Sendable {
     var id: PeerID
     var bootID: UInt64
     var incarnation: UInt32
@@ -133,7 +133,7 @@ struct Standing: Hashable, Sendable {
     static let byteCount = 21
 }
 
-extension Standing {
+extension NodeCondition {
     /// How another table's standing of a member differs from this table's.
     enum Difference: Hashable, Sendable {
         case same, newer, older
@@ -184,9 +184,9 @@ enum Record: Hashable, Sendable {
     }
 
     /// Answer with an ack to the source address.
-    case ping(Pulse)
+    case ping(ProbePayload)
     /// `seenAt`: where the ping came from, when that is none of the addresses that its sender advertises.
-    case ack(incarnation: UInt32, Pulse, seenAt: PeerAddress?)
+    case ack(incarnation: UInt32, ProbePayload, seenAt: PeerAddress?)
     /// An ack without a pulse, for an address that its sender does not advertise and that may be a victim's: no longer
     /// than any ping.
     case echo(number: UInt32, incarnation: UInt32, seenAt: PeerAddress?)
@@ -210,11 +210,11 @@ enum Record: Hashable, Sendable {
     case load(PeerID, bootID: UInt64, LoadRecord, age: Duration)
     case user(UserRecord)
     /// The sender's own.
-    case holdings(Holdings)
+    case holdings(CacheSummary)
     /// Hashes over shares of the sender's table: a look for the difference of two tables.
     case buckets([UInt32])
     /// All that the sender knows in one of `of` buckets.
-    case bucket(index: UInt16, of: UInt16, [Standing])
+    case bucket(index: UInt16, of: UInt16, [NodeCondition])
     /// Send the alive records of these.
     case want([PeerID])
     /// For the receiver alone.

@@ -15,7 +15,7 @@ struct StateMessage: Hashable, Sendable {
         var load: LoadRecord
         /// Hundredths of a second, 65,535 for unknown.
         var loadAge: UInt16
-        var holdings: Holdings
+        var holdings: CacheSummary
         /// Seconds since the sender heard that it died or left; 0 for who is up.
         ///
         /// All forget a tombstone at about the same time: one that began anew with each hearer would never end.
@@ -74,7 +74,7 @@ struct StateMessage: Hashable, Sendable {
             let load = try LoadRecord(from: &reader)
             let age: UInt16 = try reader.read()
             var entry = Entry(
-                state: state, alive: alive, load: load, loadAge: age, holdings: try Holdings(from: &reader))
+                state: state, alive: alive, load: load, loadAge: age, holdings: try CacheSummary(from: &reader))
             if entry.isDown { entry.downAge = try reader.read() }
             entries.append(entry)
         }

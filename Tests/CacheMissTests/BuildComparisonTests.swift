@@ -109,14 +109,14 @@ struct BuildComparisonTests {
     }
 
     @Test func `builds of one project are alike, and the same target counts before the same directory`() {
-        func likeness(_ commands: [String], target: String = "", directory: String = "") -> BuildLikeness {
-            BuildLikeness(Self.chain(commands), options: ["target": target], image: "", directory: directory)
+        func likeness(_ commands: [String], target: String = "", directory: String = "") -> BuildFingerprint {
+            BuildFingerprint(Self.chain(commands), options: ["target": target], image: "", directory: directory)
         }
         let own = likeness(["a", "b", "c"], directory: "here")
         let others = [
             likeness(["a", "b", "x"], directory: "here"), likeness(["a", "b", "c"]),
             likeness(["a", "b", "c"], target: "test", directory: "here"), likeness(["x", "y", "z"]),
         ]
-        #expect(others.map { BuildLikeness(words: $0.words).flatMap(own.rank) } == [13, 12, 9, nil])
+        #expect(others.map { BuildFingerprint(words: $0.words).flatMap(own.rank) } == [13, 12, 9, nil])
     }
 }

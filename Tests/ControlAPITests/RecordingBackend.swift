@@ -224,7 +224,7 @@ struct LoneNode: ClusterView {
     func report(ofBuild reference: String?) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }
     func drain(
-        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
+        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {}
     func leave() async {}
     func diagnose() async -> [Finding] { [] }

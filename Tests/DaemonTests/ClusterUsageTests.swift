@@ -44,7 +44,7 @@ struct ClusterUsageTests {
                 #expect(disk.free > 0 && disk.total >= disk.free)
             }
             let gone = try await Self.ask(
-                cluster.nodes[0], .prune(CollectionPolicy()), at: ["n1", "\(cluster.nodes[2].selfID)"])
+                cluster.nodes[0], .prune(GCPolicy()), at: ["n1", "\(cluster.nodes[2].selfID)"])
             #expect(Set(gone.keys) == ["n1", "n2"])
             #expect(Self.blobs(gone["n1"]) == [blobs[1]] && Self.blobs(gone["n2"]) == [blobs[2]])
             let left = try await Self.ask(cluster.nodes[2], .list(filters: ["type==regular"]))

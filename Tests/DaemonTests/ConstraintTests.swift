@@ -64,14 +64,14 @@ struct ConstraintTests {
             operation.exec.mounts = [Pb_Mount()]
             (operation.exec.mounts[0].dest, operation.exec.mounts[0].input) = ("/", -1)
             operation.exec.security = .insecure
-            let execution = Execution(
+            let execution = StepRequest(
                 asker: "b", build: "b", home: cluster.nodes[0].selfID, operation: operation, resources: nil,
                 name: "step",
                 key: CacheKey(Digest.of([1])), aliases: [], inputs: [], entitlements: ["security.insecure"],
                 session: nil, ignoresCache: false, priority: .local)
             let outcome = try await cluster.nodes[0].executing.executor.remote.execute(
                 execution, on: cluster.nodes[1].selfID,
-                Execution.Observer(started: {}, log: { _, _ in }, progress: { _, _, _, _, _ in }))
+                StepRequest.Observer(started: {}, log: { _, _ in }, progress: { _, _, _, _, _ in }))
             let capabilities: NodeCapabilities? = if case .rejected(let sent) = outcome { sent } else { nil }
             #expect(capabilities?.entitlements == ["network.host"], "\(outcome)")
         }

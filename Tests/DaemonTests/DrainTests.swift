@@ -31,9 +31,9 @@ struct DrainTests {
     }
 
     /// The last news of a drain.
-    private static func drain(_ name: String, from node: Node, within limit: Duration? = nil) async throws -> DrainNews
+    private static func drain(_ name: String, from node: Node, within limit: Duration? = nil) async throws -> DrainProgress
     {
-        let last = Mutex<DrainNews?>(nil)
+        let last = Mutex<DrainProgress?>(nil)
         try await node.drain(node: name, within: limit) { news in last.withLock { $0 = news } }
         return try #require(last.withLock { $0 })
     }
@@ -123,7 +123,7 @@ struct DrainTests {
     @Test func `of two nodes with one result only one counts on the other's copy`() async throws {
         try await TestCluster.with(2) { cluster in
             try await Self.build([Self.random], at: cluster.nodes[0], cluster)
-            await CopyGiver(
+            await Replicator(
                 copies: 1, costMin: 0, stores: cluster.nodes[0].stores, records: cluster.nodes[0].records,
                 digests: cluster.nodes[0].peers.digests, dialer: cluster.nodes[0].cluster
             ).pass()
@@ -150,7 +150,7 @@ struct DrainTests {
     }
 
     @Test func `the door lets clients at work go on, and nobody holds it by asking`() {
-        let (door, objects, start) = (ClientDoor(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
+        let (door, objects, start) = (AdmissionGate(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
         func admits(_ client: Int, isBuild: Bool = false, at seconds: Int) -> Bool {
             door.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) { true }
                 == nil

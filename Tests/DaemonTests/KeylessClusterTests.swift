@@ -56,7 +56,7 @@ struct KeylessClusterTests {
         let dialer = CuriousDialer()
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
-            counters: RuntimeCounters(), standing: HolderStanding(), givesLogins: hasKey, logger: logger)
+            counters: RuntimeCounters(), standing: PeerReputation(), givesLogins: hasKey, logger: logger)
         let login = RegistryLogin(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(
@@ -64,7 +64,7 @@ struct KeylessClusterTests {
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.bring(blob, from: source) }
         #expect(Set(dialer.heard) == [hasKey ? "login of ann" : "no login"])
-        _ = await share.peersResolution(of: reference, to: [LoginMark(login, host: "registry.test")])
+        _ = await share.peersResolution(of: reference, to: [CredentialsHash(login, host: "registry.test")])
         #expect(dialer.heard.last == (hasKey ? "1 marks" : "0 marks"))
     }
 }

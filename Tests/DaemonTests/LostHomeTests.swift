@@ -130,7 +130,7 @@ struct LostHomeTests {
         ] as [(Bool, (MemoryStream) async -> Void)] {
             let (home, executor) = MemoryStream.pair()
             await end(home)
-            let link = AskerLink()
+            let link = RequesterConnection()
             _ = try? await link.watching { try await executor.receive() }
             #expect(link.isLost == isLost)
         }

@@ -13,6 +13,6 @@ extension Node {
     var store: RecordStore { root.stores.records }
     var records: RecordIndex { executing.records }
     var slots: Slots { executing.slots }
-    var fitness: StepFitness { executing.fitness }
-    var parts: HomeParts { home }
+    var fitness: RuntimeHealth { executing.fitness }
+    var parts: Coordinator { home }
 }

@@ -103,19 +103,19 @@ struct NodeFaultTests {
     }
 
     @Test func `errors say whose fault they are`() {
-        let disk = Blame.node(.disk)
-        let errors: [(any Error, Blame)] = [
+        let disk = FailureCause.node(.disk)
+        let errors: [(any Error, FailureCause)] = [
             (SnapshotError.diskFull(path: "/"), disk),
             (SnapshotError.system(call: "write", path: "/", code: EROFS), disk),
             (VertexFailure("exit", exitCode: 1), .work),
             (VertexFailure("gone", blame: .unclear), .unclear),
             (CocoaError(.fileReadUnknown), .unclear),
         ]
-        for (error, blame) in errors { #expect(Blame(of: error) == blame, "\(error)") }
-        for blame in [Blame.work, .unclear] + NodeFault.allCases.map(Blame.node) {
-            #expect(Blame(code: blame.code) == blame)
+        for (error, blame) in errors { #expect(FailureCause(of: error) == blame, "\(error)") }
+        for blame in [FailureCause.work, .unclear] + NodeFault.allCases.map(FailureCause.node) {
+            #expect(FailureCause(code: blame.code) == blame)
         }
         // Of a later version.
-        #expect(Blame(code: 6) == .node(.privileges) && Blame(code: 7) == .node(.other) && Blame(code: 99) == .unclear)
+        #expect(FailureCause(code: 6) == .node(.privileges) && FailureCause(code: 7) == .node(.other) && FailureCause(code: 99) == .unclear)
     }
 }

@@ -56,12 +56,12 @@ struct PullingTests {
                 try await TestCluster.wait("leases are renewed") { dialer.count(of: .lease) >= 3 }
                 for layer in chain.layers { #expect(holder.executing.records.isLeased(layer.id)) }
             }
-            let held = HeldLayers(puller.parts.snapshots)
+            let held = LayerPins(puller.parts.snapshots)
             defer { held.release() }
             for layer in chain.layers { #expect(!holder.executing.records.isLeased(layer.id)) }
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
             let tree = try await fetcher(of: puller, dialer, period: .milliseconds(20))
-                .hold(TreeReading(tree: input, selections: nil), in: held)
+                .hold(SnapshotSelection(tree: input, selections: nil), in: held)
             #expect(tree == chain && chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
         }
     }
@@ -126,7 +126,7 @@ struct PullingTests {
             }
             let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.periodDefault)
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
-            let reading = TreeReading(tree: Assignment.Input(chain: chain, holders: [holder.selfID]), selections: nil)
+            let reading = SnapshotSelection(tree: Assignment.Input(chain: chain, holders: [holder.selfID]), selections: nil)
             prefetcher.add([reading])
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
@@ -159,7 +159,7 @@ struct PullingTests {
             let dialer = WatchedDialer(node.cluster)
             let prefetcher = Prefetcher(fetcher(of: node, dialer, period: .seconds(8)), jobs: node.jobs)
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
-            prefetcher.add([TreeReading(tree: input, selections: nil)])
+            prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
             var moved = MovedBytes()
             try await TestCluster.wait("it has come") {
                 moved = prefetcher.claim(chain)
@@ -225,11 +225,11 @@ struct PullingTests {
         }
     }
 
-    private static let noObserver = Execution.Observer(
+    private static let noObserver = StepRequest.Observer(
         started: {}, log: { _, _ in }, progress: { _, _, _, _, _ in })
 
     /// A step that needs all of a tree.
-    private static func makeDirectory(in tree: Assignment.Input, home: PeerID) -> Execution {
+    private static func makeDirectory(in tree: Assignment.Input, home: PeerID) -> StepRequest {
         var operation = Pb_Op()
         operation.inputs = [Pb_Input()]
         operation.file.actions = [
@@ -242,7 +242,7 @@ struct PullingTests {
                 $0.mkdir.timestamp = -1
             }
         ]
-        return Execution(
+        return StepRequest(
             asker: "b", build: "b", home: home, operation: operation, resources: nil, name: "mkdir /made",
             key: CacheKey(Digest.of(Array("mkdir".utf8))), aliases: [], inputs: [tree], entitlements: [], session: nil,
             ignoresCache: true, priority: .local)

@@ -25,7 +25,7 @@ struct SharedRunTests {
         private func add(_ word: String) { words.withLock { $0.append(word) } }
     }
 
-    private static let outcome = Execution.Outcome.failed(VertexFailure("exit code: 3", exitCode: 3))
+    private static let outcome = StepRequest.Outcome.failed(VertexFailure("exit code: 3", exitCode: 3))
 
     @Test func `who joins late hears the output from the beginning, then what comes, and how it ended`() async throws {
         let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
@@ -68,12 +68,12 @@ struct SharedRunTests {
         let (ends, ended) = AsyncStream.makeStream(of: Void.self)
         let lines = LogLines()
         let orphans = OrphanedRuns(
-            jobs: Jobs(), logger: Logger(label: "test") { _ in lines }, graceTime: .milliseconds(1))
+            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, graceTime: .milliseconds(1))
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
         let (home, executor) = MemoryStream.pair()
         var follower = Ear().follower
-        let link = AskerLink()
+        let link = RequesterConnection()
         follower.link = link
         let number = try #require(run.join(follower))
         home.breakLink()

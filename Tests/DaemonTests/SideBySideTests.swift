@@ -64,9 +64,9 @@ struct SideBySideTests {
     private func confine(_ node: Node, mebibytes: Int) throws {
         let (path, isUnified) = node.steps.controlGroup
         let directory = ControlGroups.root + (isUnified ? "" : "/memory") + path
-        _ = StepPlace.write(["0"], to: directory + (isUnified ? "/memory.swap.max" : "/memory.swappiness"))
+        _ = StepCgroup.write(["0"], to: directory + (isUnified ? "/memory.swap.max" : "/memory.swappiness"))
         let file = directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")
-        try #require(StepPlace.write(["\(mebibytes << 20)"], to: file))
+        try #require(StepCgroup.write(["\(mebibytes << 20)"], to: file))
     }
 
     @Test func `steps may have what the tightest group of version 2 leaves them`() {

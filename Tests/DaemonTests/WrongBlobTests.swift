@@ -167,7 +167,7 @@ private struct Bench: Sendable {
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let share = ImageShare(
                 content: cluster.nodes[0].parts.blobs, registry: registry, resolutions: ResolutionCache(),
-                dialer: dialer, counters: RuntimeCounters(), standing: HolderStanding(), givesLogins: false,
+                dialer: dialer, counters: RuntimeCounters(), standing: PeerReputation(), givesLogins: false,
                 logger: logger)
             try await body(
                 Bench(

@@ -18,7 +18,7 @@ private struct SimulatedCopies {
     /// What a collection does next.
     private enum Stage {
         case idle
-        case searching(PlanSearch, asked: [CacheUsage], promisedUntil: MonotonicInstant)
+        case searching(EvictionPlanner, asked: [CacheUsage], promisedUntil: MonotonicInstant)
         case removing([CacheUsage], condemned: [Digest], promisedUntil: MonotonicInstant)
     }
 
@@ -87,7 +87,7 @@ private struct SimulatedCopies {
         }
     }
 
-    private mutating func search(for disk: Disk, of node: PeerID) -> PlanSearch {
+    private mutating func search(for disk: Disk, of node: PeerID) -> EvictionPlanner {
         let records = disk.layers.sorted { $0.hex < $1.hex }.map { layer in
             var usage = CacheUsage(id: layer.hex, kind: "regular", size: Self.layerBytes, created: 0)
             usage.lastUsed = Int64.random(in: 0...1_000, using: &random) * Self.second
@@ -95,13 +95,13 @@ private struct SimulatedCopies {
                 let isSaid = disks[peer]?.announced.contains(layer) ?? false
                 return peer != node && (isSaid || Int.random(in: 0..<10, using: &random) == 0)
             }
-            usage.keepers = CopyOrder.keepers(of: layer, among: Set(holders), before: node)
+            usage.keepers = ReplicaRanking.keepers(of: layer, among: Set(holders), before: node)
             return usage
         }
         var limits = DiskLimits()
         limits.maximum = .bytes(6 * Self.layerBytes)
         let report = DiskUsageReport(records: records, freeBytes: 1_000_000, diskBytes: 2_000_000)
-        return PlanSearch(report, limits, for: 0, isUrgent: false, now: 2_000 * Self.second)
+        return EvictionPlanner(report, limits, for: 0, isUrgent: false, now: 2_000 * Self.second)
     }
 
     private mutating func promises(of things: [CacheUsage]) -> Set<String> {
@@ -130,7 +130,7 @@ struct CopySimulationTests {
         for number in UInt8(0)..<50 {
             let layer = Digest.of([number])
             let alone = nodes.filter { own in
-                CopyOrder.keepers(
+                ReplicaRanking.keepers(
                     of: layer, among: Set(nodes.filter { $0 != own }), before: own
                 ).isEmpty
             }

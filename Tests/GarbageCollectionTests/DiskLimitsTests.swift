@@ -11,7 +11,7 @@ struct DiskLimitsTests {
         #expect(small.count == 4 && small[0].filters.count == 3 && small[0].keepDuration == 48 * 3_600 * Self.gigabyte)
         #expect(
             small[2]
-                == CollectionPolicy(
+                == GCPolicy(
                     reservedBytes: Self.gigabyte, bytesMax: 8 * Self.gigabyte, freeBytesMin: 2 * Self.gigabyte))
         #expect(small[1].keepDuration > 0 && small[1].bytesMax == small[2].bytesMax && small[3].takesAll)
         let large = DiskLimits().policies(on: 1_000 * Self.gigabyte)[3]
@@ -22,13 +22,13 @@ struct DiskLimitsTests {
         var limits = DiskLimits()
         limits.maximum = .percent(60)
         limits.minimumFree = .bytes(7)
-        #expect(limits.policies(on: 1_000)[2] == CollectionPolicy(bytesMax: 600, freeBytesMin: 7))
+        #expect(limits.policies(on: 1_000)[2] == GCPolicy(bytesMax: 600, freeBytesMin: 7))
         var policy = DiskLimits.Policy()
         policy.filters = ["type==regular"]
         policy.reserved = .percent(10)
         limits.policies = [policy]
-        let own = CollectionPolicy(filters: ["type==regular"], reservedBytes: 100)
-        #expect(limits.policies(on: 1_000) == [own, CollectionPolicy(takesAll: true, freeBytesMin: 7)])
+        let own = GCPolicy(filters: ["type==regular"], reservedBytes: 100)
+        #expect(limits.policies(on: 1_000) == [own, GCPolicy(takesAll: true, freeBytesMin: 7)])
         limits.minimumFree = nil
         #expect(limits.policies(on: 1_000) == [own])
         #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: 600, freeBytesMin: 100))
@@ -49,7 +49,7 @@ struct DiskLimitsTests {
         var limits = DiskLimits()
         change(&limits)
         let things = (Int64(0)..<10).map { CacheUsage(id: "\($0)", kind: "regular", size: 10, created: $0) }
-        var plan = CollectionPlan(DiskUsageReport(records: things, freeBytes: 0, diskBytes: 1_000), now: 40)
+        var plan = GCPlan(DiskUsageReport(records: things, freeBytes: 0, diskBytes: 1_000), now: 40)
         let hasRoom = try plan.follow(limits, on: 1_000, for: room, isUrgent: isUrgent)
         return (plan.removals.map(\.id), hasRoom)
     }
@@ -66,7 +66,7 @@ struct DiskLimitsTests {
     }
 
     @Test func `a little more free space does not cost a cache most of its room`() {
-        let usual = CollectionPolicy(freeBytesMin: 200)
+        let usual = GCPolicy(freeBytesMin: 200)
         for share in [Int64(198), 202, 398] {
             #expect(usual.within(share, isAskedFor: false).freeBytesMin == share / 2)
         }
@@ -81,7 +81,7 @@ struct DiskLimitsTests {
             #expect(limits.ceiling(on: 1_000, share: 1_000).bytesMax == nil)
         }
         let thing = CacheUsage(id: "a", kind: "regular", size: 10, created: 0)
-        var plan = CollectionPlan(DiskUsageReport(records: [thing], freeBytes: 0), now: 40)
+        var plan = GCPlan(DiskUsageReport(records: [thing], freeBytes: 0), now: 40)
         #expect(try plan.follow(DiskLimits(), on: 0, for: 0) && plan.removals.isEmpty)
     }
 

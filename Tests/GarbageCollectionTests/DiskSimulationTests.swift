@@ -76,7 +76,7 @@ private struct SimulatedDisk {
             return
         }
         let report = DiskUsageReport(records: things, freeBytes: free, diskBytes: Self.capacity)
-        var plan = CollectionPlan(report, now: now)
+        var plan = GCPlan(report, now: now)
         let hasRoom = try plan.follow(limits, on: Self.capacity, for: 0)
         for thing in plan.removals {
             things.removeAll { $0.id == thing.id }

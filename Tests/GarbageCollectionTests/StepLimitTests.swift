@@ -12,7 +12,7 @@ struct StepLimitTests {
         func collected(_ count: Int64, written: Int64) throws -> Int64 {
             let records = (0..<count).map { CacheUsage(id: "\($0)", kind: "regular", size: unit, created: 0) }
             let report = DiskUsageReport(records: records, freeBytes: share - count * unit - written, diskBytes: disk)
-            var plan = CollectionPlan(report, now: 0)
+            var plan = GCPlan(report, now: 0)
             _ = try plan.follow(limits, on: disk, for: 0)
             return plan.total / unit
         }

@@ -10,7 +10,7 @@ struct AnswerTests {
 
     private static func ping(_ bench: Bench, hash: UInt64? = nil, mapRoot: UInt32 = 0) -> Record {
         .ping(
-            Pulse(
+            ProbePayload(
                 number: 7, stateHash: hash ?? bench.node.stateHash, upCount: 3, mapRoot: mapRoot, load: LoadRecord()))
     }
 
@@ -197,7 +197,7 @@ struct AnswerTests {
 
     @Test func `each member is sent new holdings once, in an answer or a ping`() throws {
         var bench = try Bench(peers: [2, 3])
-        #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.holdings(Holdings())))
+        #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.holdings(CacheSummary())))
         for isAnswer in [true, false] {
             var holdings = CodecTests.holdings
             holdings.mapSequence = isAnswer ? 1 : 2

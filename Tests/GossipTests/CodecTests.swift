@@ -24,10 +24,10 @@ struct CodecTests {
         return load
     }
 
-    static var pulse: Pulse { Pulse(number: 1, stateHash: 2, upCount: 64, mapRoot: 7, load: load) }
+    static var pulse: ProbePayload { ProbePayload(number: 1, stateHash: 2, upCount: 64, mapRoot: 7, load: load) }
 
-    static var holdings: Holdings {
-        var holdings = Holdings()
+    static var holdings: CacheSummary {
+        var holdings = CacheSummary()
         holdings.cacheKeys = 70_000
         holdings.cacheBytes = 1 << 40
         holdings.mapEpoch = 77

@@ -61,7 +61,7 @@ struct DisseminationTests {
     }
 
     @Test func `a push of something new does not end the pass before what was told more often`() {
-        var queue = NewsQueue()
+        var queue = BroadcastQueue()
         var tokens = GossipBudget(perSecond: 64_000, at: .zero)
         func round() -> [[UInt8]] {
             queue.beginRound()
@@ -245,7 +245,7 @@ struct DisseminationTests {
     }
 
     @Test func `news that is replaced again and again takes no room, and is still told`() {
-        var queue = NewsQueue()
+        var queue = BroadcastQueue()
         for number in 0..<10_000 {
             queue.put([UInt8(truncatingIfNeeded: number)], as: .load(Self.id(7)), pushes: 1, isExempt: false)
             queue.beginRound()

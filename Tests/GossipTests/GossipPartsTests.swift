@@ -188,7 +188,7 @@ struct GossipPartsTests {
     }
 
     @Test func `a member that flaps is damped until ten minutes after its last return`() {
-        var returns = Returns()
+        var returns = FlapCounter()
         returns.note(at: .zero)
         #expect(returns.factor(at: .zero + .seconds(599)) == 2)
         returns.note(at: .zero + .seconds(599))

@@ -61,7 +61,7 @@ struct IdentityAndBoundsTests {
     }
 
     private static func ping(_ node: Membership) -> Record {
-        .ping(Pulse(number: 7, stateHash: node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
+        .ping(ProbePayload(number: 7, stateHash: node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
     }
 
     private static func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [Record])] {

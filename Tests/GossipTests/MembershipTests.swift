@@ -117,7 +117,7 @@ struct MembershipTests {
     @Test func `a ping is answered to its source under its number, once`() throws {
         var bench = try Bench(peers: [2])
         let ping = Record.ping(
-            Pulse(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
+            ProbePayload(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
         let answer = try records(bench.receive([ping], from: 2), to: 2)
         let acks = answer.filter { if case .ack(0, let pulse, nil) = $0 { pulse.number == 77 } else { false } }
         #expect(acks.count == 1)
@@ -346,7 +346,7 @@ struct SuspicionTests {
     }
 
     @Test func `a member that came back from the dead has longer, for ten minutes`() {
-        var returns = Returns()
+        var returns = FlapCounter()
         #expect(returns.factor(at: .zero) == 1)
         let factors = (0..<5).map { _ in
             returns.note(at: .zero)

@@ -60,7 +60,7 @@ struct MergeTests {
             #expect(bench.node.member(id)?.loadAge(at: bench.now) == .seconds(1))
         }
         #expect(bench.node.member(Self.two)?.holdings == CodecTests.holdings)
-        #expect(bench.node.member(Self.three)?.holdings == Holdings())
+        #expect(bench.node.member(Self.three)?.holdings == CacheSummary())
     }
 
     @Test func `a newcomer passes nothing on, a member passes on whom it meets`() throws {
@@ -212,7 +212,7 @@ struct MergeTests {
                 alive: AliveRecord(
                     id: Bench.id, bootID: boot, incarnation: 0,
                     metadata: MemberMetadata(name: "own", address: Bench.address)),
-                load: LoadRecord(), loadAge: StateMessage.Entry.ageUnknown, holdings: Holdings())
+                load: LoadRecord(), loadAge: StateMessage.Entry.ageUnknown, holdings: CacheSummary())
             let effects = bench.handle(.exchangeRequested(token: 1, Self.state([entry])))
             return (bench, effects)
         }

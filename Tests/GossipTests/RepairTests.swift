@@ -19,12 +19,12 @@ struct RepairTests {
     }
 
     private static func ping(_ hash: UInt64, up: UInt16) -> Record {
-        .ping(Pulse(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()))
+        .ping(ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()))
     }
 
     private static func ack(_ hash: UInt64, up: UInt16) -> Record {
         .ack(
-            incarnation: 0, Pulse(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()), seenAt: nil)
+            incarnation: 0, ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()), seenAt: nil)
     }
 
     /// A bench whose table has been quiet for a second.
@@ -41,11 +41,11 @@ struct RepairTests {
 
     private func standing(
         _ peer: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, _ state: Member.State = .alive
-    ) -> Standing {
-        Standing(id: PeerID(rawValue: peer), bootID: boot, incarnation: incarnation, state: state)
+    ) -> NodeCondition {
+        NodeCondition(id: PeerID(rawValue: peer), bootID: boot, incarnation: incarnation, state: state)
     }
 
-    private func bucket(_ standings: [Standing]) -> Record {
+    private func bucket(_ standings: [NodeCondition]) -> Record {
         // All members of the tests' tables in one bucket.
         .bucket(index: 0, of: 1, standings)
     }

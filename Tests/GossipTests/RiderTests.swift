@@ -21,7 +21,7 @@ struct RiderTests {
     private func speak(_ bench: inout Bench, isAnswer: Bool) throws -> [Membership.Effect] {
         bench.node.local.outbox.effects.removeAll()
         if isAnswer {
-            let pulse = Pulse(
+            let pulse = ProbePayload(
                 number: 7, stateHash: bench.node.local.table.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord())
             return bench.receive([.ping(pulse)], from: 2)
         }

@@ -39,7 +39,7 @@ struct SeedBalancerTests {
 
     private static func state(of peer: UInt64) -> [UInt8] {
         let entry = StateMessage.Entry(
-            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, holdings: Holdings())
+            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, holdings: CacheSummary())
         return StateMessage(sender: PeerID(rawValue: peer), bootID: 10, entries: [entry]).encoded()
     }
 

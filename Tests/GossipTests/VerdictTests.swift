@@ -7,14 +7,14 @@ import Testing
 struct VerdictTests {
     private static let two = PeerID(rawValue: 2)
 
-    private func pings(_ effects: [Membership.Effect], to peer: UInt64) throws -> [Pulse] {
+    private func pings(_ effects: [Membership.Effect], to peer: UInt64) throws -> [ProbePayload] {
         try records(effects, to: peer).compactMap { if case .ping(let pulse) = $0 { pulse } else { nil } }
     }
 
     private func ack(_ number: UInt32, by bench: Bench) -> Record {
         .ack(
             incarnation: 0,
-            Pulse(number: number, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()),
+            ProbePayload(number: number, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()),
             seenAt: nil)
     }
 
@@ -106,7 +106,7 @@ struct VerdictTests {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([.alive(Bench.alive(2, boot: 11))], from: 3)
         let ping = Codec.encode([
-            .ping(Pulse(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
+            .ping(ProbePayload(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
         ])
         #expect(ping.count == Codec.pingBytes)
         let effects = bench.handle(.datagram(ping, from: Bench.address(9), sender: Self.two, bootID: 10))
@@ -123,7 +123,7 @@ struct VerdictTests {
 
     @Test func `an address that nobody advertises gets an echo and no more, also from a node that leaves`() throws {
         var bench = try Bench(peers: [2, 3])
-        let ping = Record.ping(Pulse(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
+        let ping = Record.ping(ProbePayload(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
         for leaves in [false, true] {
             if leaves { _ = bench.handle(.leave) }
             let effects = bench.handle(

@@ -18,7 +18,7 @@ import Testing
         try CacheTarget(importing: CacheOption(type: type, attributes: attributes))
     }
 
-    private func address(_ place: BucketPlace) -> String {
+    private func address(_ place: S3Options) -> String {
         place.origin.scheme + place.origin.host + place.origin.path
     }
 

@@ -9,15 +9,15 @@ import Testing
 
     private func node(
         _ number: UInt64, _ platform: Platform = Self.amd64, _ capabilities: NodeCapabilities = [],
-        standing: Standing = .well, labels: [String: String] = [:]
-    ) -> KnownNode {
-        var node = KnownNode(peer: PeerID(rawValue: number), standing: standing, platforms: [platform], slots: 1)
+        standing: NodeCondition = .well, labels: [String: String] = [:]
+    ) -> NodeInfo {
+        var node = NodeInfo(peer: PeerID(rawValue: number), standing: standing, platforms: [platform], slots: 1)
         (node.name, node.capabilities, node.labels) = ("n\(number)", capabilities, labels)
         return node
     }
 
     /// The names of the nodes that satisfy the constraints, as they are enforced in a cluster of these nodes.
-    private func eligible(_ constraints: PlacementConstraints, _ nodes: [KnownNode]) -> [String] {
+    private func eligible(_ constraints: PlacementConstraints, _ nodes: [NodeInfo]) -> [String] {
         nodes.filter(constraints.resolved(among: nodes).isSatisfied).map(\.name)
     }
 

@@ -29,8 +29,8 @@ import Testing
         return PlacementRequest(assignment: assignment, constraints: constraints, segment: ["make"])
     }
 
-    private func known(_ number: UInt64, _ standing: Standing = .well, running: Int = 0) -> KnownNode {
-        KnownNode(peer: peer(number), standing: standing, slots: 2, running: running)
+    private func known(_ number: UInt64, _ standing: NodeCondition = .well, running: Int = 0) -> NodeInfo {
+        NodeInfo(peer: peer(number), standing: standing, slots: 2, running: running)
     }
 
     private func offer(_ number: UInt64, running: Int = 0) -> Candidate {
@@ -39,7 +39,7 @@ import Testing
 
     /// Takes one request to the point where the nodes are known.
     private func orders(
-        _ request: PlacementRequest, home: KnownNode? = nil, _ peers: [KnownNode]
+        _ request: PlacementRequest, home: NodeInfo? = nil, _ peers: [NodeInfo]
     ) -> (PlacementQueue, [PlacementQueue.Order]) {
         var queue = PlacementQueue(home: Self.home)
         #expect(queue.handle(.requested(placement(1), request)).map(\.order) == [.survey])
@@ -165,8 +165,8 @@ import Testing
         #expect(!asked.asksHome && asked.peers == [peer(2)])
     }
 
-    private func emulator(at peer: PeerID) -> KnownNode {
-        KnownNode(peer: peer, platforms: [Platform(os: "linux", architecture: "arm64")], slots: 2)
+    private func emulator(at peer: PeerID) -> NodeInfo {
+        NodeInfo(peer: peer, platforms: [Platform(os: "linux", architecture: "arm64")], slots: 2)
     }
 
     @Test func `when all nodes have failed a vertex there is no decision`() throws {
@@ -233,7 +233,7 @@ import Testing
 
     @Test func `an offer from outside is priced by what steps took and how fast downloads were`() {
         var queue = PlacementQueue(home: Self.home)
-        let offer = OutsideOffer(place: "cache", bytes: 40_000_000)
+        let offer = RemoteCacheHit(place: "cache", bytes: 40_000_000)
         #expect(queue.priced(offer, step: "RUN make 1") == offer)
         _ = queue.handle(.ran("RUN make 2", seconds: 3))
         _ = queue.handle(.downloaded(bytes: 10_000_000, seconds: 1))

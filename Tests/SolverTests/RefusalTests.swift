@@ -21,7 +21,7 @@ import Testing
     }
 
     /// The node that has the held step gives it back.
-    private func refuse(_ world: inout SolverHarness, _ blame: Blame, _ number: Int) throws {
+    private func refuse(_ world: inout SolverHarness, _ blame: FailureCause, _ number: Int) throws {
         let held = try #require(world.holding.last)
         let node = PeerID(rawValue: UInt64(number))
         // Placement has chosen a node that is not excluded.

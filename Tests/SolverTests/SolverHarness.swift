@@ -25,7 +25,7 @@ struct SolverHarness {
     /// What is known of steps that have run before, by command.
     var runSeconds: [String: Double] = [:]
     /// Offers that were taken or refused for a price, by command.
-    var weighed: [String: OutsideOffer] = [:]
+    var weighed: [String: RemoteCacheHit] = [:]
     /// Longest runs of steps, in seconds, by command.
     var limits: [String: Double] = [:]
     /// Steps whose offered result was loaded after their run had failed, by command.
@@ -99,7 +99,7 @@ struct SolverHarness {
             if records[key] == nil, spared.contains(command(id)) { return send(.spared(id, key: key)) }
             let isOffered = records[key] == nil && offered[command(id)] != nil
             guard isOffered else { return send(.lookedUp(id, key: key, record: records[key])) }
-            var offer = OutsideOffer(place: "cache", bytes: offeredBytes, bytesPerSecond: 1_000_000)
+            var offer = RemoteCacheHit(place: "cache", bytes: offeredBytes, bytesPerSecond: 1_000_000)
             offer.runSeconds = runSeconds[command(id)]
             offer.offeredInputs = Set(
                 Solver.View.lineage(of: id, in: solver).last?.inputs.filter { offered[command($0.vertex)] != nil } ?? []
@@ -133,7 +133,7 @@ struct SolverHarness {
 
     private mutating func identify(_ id: VertexID) {
         guard let vertex = solver.vertex(id) else { return }
-        let key = CacheKeyAlgebra.sourceKey(kind: "test", identity: [vertex.name + (contents[vertex.name] ?? "")])
+        let key = CacheKeyDerivation.sourceKey(kind: "test", identity: [vertex.name + (contents[vertex.name] ?? "")])
         let isLocal = vertex.name.hasPrefix("local://")
         send(.sourceKeyed(id, key, result: isLocal ? Self.result(vertex.name, on: Self.home) : nil))
     }

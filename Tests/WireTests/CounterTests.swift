@@ -130,7 +130,7 @@ extension PeerLinks {
     }
 
     @Test func `a cause is logged once a minute, with how many went unsaid`() {
-        var log = CauseLog<Int>()
+        var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         var lines: [UInt64?] = []
         for second in [0, 1, 59, 60, 61] { lines.append(log.due(7, at: start + .seconds(second))) }

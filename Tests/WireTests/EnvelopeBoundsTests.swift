@@ -202,7 +202,7 @@ import Testing
     }
 
     @Test func `256 causes are told apart; one more forgets them all`() {
-        var log = CauseLog<Int>()
+        var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         for cause in 0..<256 { _ = log.due(cause, at: start) }
         let known = [

@@ -100,7 +100,7 @@ import UVLoop
         #expect(admitted == [.fresh, .replayed, .fresh, .staleBoot, .fresh, .fresh, .replayed])
         // The third sender made the guard forget; bounded is bounded.
         #expect(replays.sendersCount <= 2)
-        var log = CauseLog<String>()
+        var log = RateLimitedLog<String>()
         let start = ContinuousClock.now
         let lines = [("a", 0), ("b", 1), ("a", 2), ("a", 59), ("a", 60), ("b", 60), ("b", 61)].map {
             log.due($0.0, at: start + .seconds($0.1))

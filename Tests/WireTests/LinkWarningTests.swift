@@ -15,7 +15,7 @@ extension PeerLinks {
 
     /// As if `count` warnings of this cause, and no other, had come so long ago.
     fileprivate func haveWarned(of cause: Warning, count: Int, ago: Duration) {
-        journal.warnings = CauseLog()
+        journal.warnings = RateLimitedLog()
         for _ in 0..<count { _ = journal.warnings.due(cause, at: now - ago) }
     }
 }
@@ -37,7 +37,7 @@ extension PeerLinks {
             for _ in 0..<3 { try await violate() }
             #expect(right.log.count(containing: "warning peer link closed: the peer broke the protocol") == 1)
             #expect(right.log.count(containing: "since the last such line") == 0)
-            await right.links.haveWarned(of: .violatedLinks, count: 3, ago: CauseLog<Warning>.interval)
+            await right.links.haveWarned(of: .violatedLinks, count: 3, ago: RateLimitedLog<Warning>.interval)
             try await violate()
             #expect(right.log.count(containing: "peer link closed") == 2)
             #expect(right.log.count(containing: "; 2 more since the last such line") == 1)

@@ -29,7 +29,7 @@ import Testing
             try #require(mkdir(path, 0o755) == 0)
             defer { rmdir(path) }
             let group = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
-            #expect(StepPlace.restrict(group, [DeviceRule(type: .character, major: 1, minor: 5)]))
+            #expect(StepCgroup.restrict(group, [DeviceRule(type: .character, major: 1, minor: 5)]))
             let script = "grep -q \(name) /proc/self/cgroup && true </dev/zero && ! true </dev/urandom && exit 7"
             #expect(try exitCode(["/bin/sh", "-c", script], in: group) == 7)
             #expect(throws: SystemError.self) { try exitCode(["/no/program"], in: group) }

@@ -12,7 +12,7 @@ internal import Worker
 final class StepFixture: Sendable {
     let root: String
     let snapshots: SnapshotStore
-    let executor: StepExecutor
+    let executor: ContainerExecutor
     let base: LayerChain
 
     private static let applets = [
@@ -45,7 +45,7 @@ final class StepFixture: Sendable {
             root: root, forbidsNewPrivileges: forbidsNewPrivileges,
             devices: DeviceSettings(directories: [root + "/cdi"]))
         configuration.limits = limits
-        executor = try StepExecutor(configuration: configuration, snapshots: snapshots)
+        executor = try ContainerExecutor(configuration: configuration, snapshots: snapshots)
     }
 
     func close() {

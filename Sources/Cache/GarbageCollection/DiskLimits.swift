@@ -19,8 +19,8 @@ package struct DiskLimits: Sendable, Hashable {
         package init() {}
 
         /// The policy on a disk of `total` bytes.
-        func policy(on total: Int64) -> CollectionPolicy {
-            CollectionPolicy(
+        func policy(on total: Int64) -> GCPolicy {
+            GCPolicy(
                 filters: filters, takesAll: takesAll, keepDuration: keepDuration,
                 reservedBytes: reserved?.bytes(of: total) ?? 0, bytesMax: maximum?.bytes(of: total) ?? 0,
                 freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
@@ -58,25 +58,25 @@ package struct DiskLimits: Sendable, Hashable {
     var isFreeSpaceAskedFor: Bool { policies != nil || (minimumFree?.bytes(of: .max) ?? 0) > 0 }
 
     /// What is followed on a disk of `total` bytes, in this order; none when the node collects nothing.
-    package func policies(on total: Int64) -> [CollectionPolicy] {
+    package func policies(on total: Int64) -> [GCPolicy] {
         guard collects else { return [] }
         if let policies {
             // The operator's own policies replace the usual ones, but not the wish for free space.
-            let free = CollectionPolicy(
+            let free = GCPolicy(
                 takesAll: true, reservedBytes: reservedBytes(of: total),
                 freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
             return policies.map { $0.policy(on: total) } + (free.freeBytesMin > 0 ? [free] : [])
         }
-        var last = CollectionPolicy(
+        var last = GCPolicy(
             reservedBytes: reservedBytes(of: total), bytesMax: maximum?.bytes(of: total) ?? 0,
             freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
-        if last == CollectionPolicy() {
+        if last == GCPolicy() {
             last.reservedBytes = min(DiskSpace.percent(10).bytes(of: total), Self.defaultReservedMax)
             last.bytesMax = min(DiskSpace.percent(80).bytes(of: total), Self.defaultBytesMax)
             last.freeBytesMin = DiskSpace.percent(20).bytes(of: total)
         }
         // What is made again most easily goes first, then what nobody has used for long, then whatever there is.
-        let sources = CollectionPolicy(
+        let sources = GCPolicy(
             filters: ["type==source.local", "type==exec.cachemount", "type==source.git.checkout"],
             keepDuration: Self.sourcesKept, bytesMax: Self.sourcesBytes)
         var (old, all) = (last, last)
@@ -157,21 +157,21 @@ package struct DiskCeiling: Sendable, Hashable {
     private static let freeSlackPart: Int64 = 2
 
     /// What makes so much room, whatever it takes but the reserve.
-    package func policy(for room: Int64) -> CollectionPolicy {
+    package func policy(for room: Int64) -> GCPolicy {
         // At least 1: 0 would be no limit.
-        CollectionPolicy(
+        GCPolicy(
             takesAll: true, reservedBytes: reservedBytes,
             bytesMax: bytesMax.map { max(1, $0 - $0 / Self.slackPart - room) } ?? 0,
             freeBytesMin: freeBytesMin + freeBytesMin / Self.freeSlackPart + room)
     }
 }
 
-extension CollectionPolicy {
+extension GCPolicy {
     /// The policy on a disk of which other programs leave `share` bytes: free space that no collection can make is no aim.
     ///
     /// The cache keeps half of what they leave then, as it would go as a whole otherwise, and in vain. Where nobody has asked
     /// for that much free space, it always keeps half.
-    func within(_ share: Int64, isAskedFor: Bool) -> CollectionPolicy {
+    func within(_ share: Int64, isAskedFor: Bool) -> GCPolicy {
         guard freeBytesMin > (isAskedFor ? share : share / 2) else { return self }
         var policy = self
         policy.freeBytesMin = max(1, share / 2)

@@ -2,7 +2,7 @@ internal import Foundation
 
 /// Where a node's own AWS credentials come from, chosen in the order of the AWS SDKs' default credential chain.
 enum AWSCredentialSource: Sendable, Hashable {
-    case keys(BucketPlace.Keys)
+    case keys(S3Options.Keys)
     /// An OpenID Connect token in a file, exchanged at STS: IAM roles for service accounts on EKS, and CI systems.
     case webIdentity(tokenFile: String, role: String, sessionName: String)
     /// The credential endpoint of ECS or EKS Pod Identity.
@@ -18,7 +18,7 @@ enum AWSCredentialSource: Sendable, Hashable {
         let environment = environment.filter { !$1.isEmpty }
         func source(_ value: (String) -> String?) -> AWSCredentialSource? {
             if let id = value("aws_access_key_id"), let secret = value("aws_secret_access_key") {
-                return .keys(BucketPlace.Keys(id: id, secret: secret, sessionToken: value("aws_session_token")))
+                return .keys(S3Options.Keys(id: id, secret: secret, sessionToken: value("aws_session_token")))
             }
             guard let file = value("web_identity_token_file"), let role = value("role_arn") else { return nil }
             return .webIdentity(tokenFile: file, role: role, sessionName: value("role_session_name") ?? "peerbuild")

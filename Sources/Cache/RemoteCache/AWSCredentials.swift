@@ -6,7 +6,7 @@ internal import Images
 ///
 /// Nothing that the client sends decides where the node's identity token goes.
 actor AWSCredentials {
-    private typealias Lease = (keys: BucketPlace.Keys, expires: Date?)
+    private typealias Lease = (keys: S3Options.Keys, expires: Date?)
 
     /// Temporary keys are renewed this many seconds before they expire.
     private static let renewalSeconds = 300.0
@@ -17,14 +17,14 @@ actor AWSCredentials {
     private let limits: HTTPLimits
     private var current: Lease?
 
-    init(given: BucketPlace.Keys?, environment: [String: String], limits: HTTPLimits) {
+    init(given: S3Options.Keys?, environment: [String: String], limits: HTTPLimits) {
         self.environment = environment.filter { !$1.isEmpty }
         self.limits = limits
         current = given.map { ($0, nil) }
     }
 
     /// Keys that are valid now.
-    func keys() async throws -> BucketPlace.Keys {
+    func keys() async throws -> S3Options.Keys {
         if let current, (current.expires?.timeIntervalSinceNow ?? .infinity) > Self.renewalSeconds {
             return current.keys
         }
@@ -114,7 +114,7 @@ actor AWSCredentials {
         }
         let expires = field("Expiration").flatMap(Timestamp.parse)
         return (
-            BucketPlace.Keys(id: id, secret: secret, sessionToken: field("Token")),
+            S3Options.Keys(id: id, secret: secret, sessionToken: field("Token")),
             expires.map { Date(timeIntervalSince1970: Double($0.seconds)) }
         )
     }

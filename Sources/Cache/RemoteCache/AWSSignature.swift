@@ -2,7 +2,7 @@ internal import OCI
 
 /// Signs requests to S3 (AWS Signature Version 4, "Authenticating Requests: Using the Authorization Header").
 struct AWSSignature: Sendable {
-    let keys: BucketPlace.Keys
+    let keys: S3Options.Keys
     let region: String
 
     /// The part of a request that is signed.

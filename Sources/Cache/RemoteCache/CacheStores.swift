@@ -38,7 +38,7 @@ package struct CacheStores: Sendable {
             }
         case .inline: throw CacheOptionError.unknownType("inline", isExport: false)
         case .github(let place): return try GitHubCache(place, limits: registry.limits)
-        case .bucket(let place): return BucketCache(place, limits: registry.limits)
+        case .bucket(let place): return S3Cache(place, limits: registry.limits)
         }
     }
 
@@ -50,7 +50,7 @@ package struct CacheStores: Sendable {
         case .directory(let path, _): DirectoryCacheWriter(store: try directory(path), layout: target.layout)
         case .inline: nil
         case .github(let place): try GitHubCache(place, limits: registry.limits)
-        case .bucket(let place): BucketCache(place, limits: registry.limits)
+        case .bucket(let place): S3Cache(place, limits: registry.limits)
         }
     }
 

@@ -21,7 +21,7 @@ package struct CacheTarget: Sendable, Hashable {
         /// In the configs of the images that the build exports; written only.
         case inline
         case github(GitHubPlace)
-        case bucket(BucketPlace)
+        case bucket(S3Options)
     }
 
     /// The form of the manifest in a registry or directory.
@@ -74,7 +74,7 @@ package struct CacheTarget: Sendable, Hashable {
         case "local": place = try Self.directory(attributes, isExport: isExport)
         case "inline": place = .inline
         case "gha": place = .github(try GitHubPlace(attributes))
-        case "s3": place = .bucket(try BucketPlace(attributes, environment: ProcessInfo.processInfo.environment))
+        case "s3": place = .bucket(try S3Options(attributes, environment: ProcessInfo.processInfo.environment))
         case "azblob":
             throw CacheOptionError.unsupported(
                 "caches of type azblob are not supported; use registry, local, gha or s3")
@@ -144,6 +144,6 @@ package struct CacheTarget: Sendable, Hashable {
     private static let known: [String: Set<String>] = [
         "registry": layout.union(["ref", "registry.insecure"]),
         "local": layout.union(["src", "dest", "tag", "digest", "reset"]),
-        "gha": GitHubPlace.attributes, "s3": BucketPlace.attributes,
+        "gha": GitHubPlace.attributes, "s3": S3Options.attributes,
     ]
 }

@@ -55,7 +55,7 @@ extension NodeFault: CustomStringConvertible {
 }
 
 /// Whose fault it is that a piece of work has no result.
-package enum Blame: Hashable, Sendable {
+package enum FailureCause: Hashable, Sendable {
     /// The work's own: it would fail on every node.
     case work
     /// The node's that had it: another one can do it.
@@ -64,7 +64,7 @@ package enum Blame: Hashable, Sendable {
     case unclear
 }
 
-extension Blame {
+extension FailureCause {
     private static let unclearCode: UInt32 = 255
 
     /// Whether the node works, and only lacks something that this piece of work needs.

@@ -4,7 +4,7 @@ package import SourcePolicies
 
 /// What the client API needs of a node to run builds of BuildKit's clients.
 ///
-/// `BuildKitAPI` calls it; `OwnBuilds` implements it.
+/// `BuildKitAPI` calls it; `BuildController` implements it.
 package protocol BuildBackend: Sendable {
     /// This node as a BuildKit worker.
     var worker: WorkerDescription { get }
@@ -326,7 +326,7 @@ package struct WorkerDescription: Sendable {
     /// What steps may ask for by name.
     package var devices: [Device] = []
     /// What it removes by itself, in the order in which it does.
-    package var collectionPolicies: [CollectionPolicy] = []
+    package var collectionPolicies: [GCPolicy] = []
 
     /// A device of the Container Device Interface.
     package struct Device: Sendable, Hashable {

@@ -3,7 +3,7 @@ package enum UsageRequest: Sendable, Hashable {
     /// To tell what matches one of the filters, or everything without any.
     case list(filters: [String])
     /// To remove what the policy lets go, and to tell what has gone.
-    case prune(CollectionPolicy)
+    case prune(GCPolicy)
 }
 
 /// What one of the asked nodes says.

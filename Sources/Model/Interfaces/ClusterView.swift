@@ -18,7 +18,7 @@ package protocol ClusterView: Sendable {
     ///
     /// Throws as `setDraining` does, when the member is taken back into service meanwhile, and the errors of `tell`.
     func drain(
-        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
+        node: String?, within limit: Duration?, tell: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws
     /// Has every member check its machine and its connections to other members; takes seconds if something is broken.
     func diagnose() async -> [Finding]

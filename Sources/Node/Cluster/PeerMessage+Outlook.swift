@@ -2,7 +2,7 @@ package import Solver
 
 extension PeerMessage {
     /// The times that a home expects of a step.
-    package static func outlook(_ outlook: StepOutlook) -> Peerbuild_Peer_V1_Outlook {
+    package static func outlook(_ outlook: DurationEstimate) -> Peerbuild_Peer_V1_Outlook {
         var message = Peerbuild_Peer_V1_Outlook()
         message.seconds = outlook.seconds
         message.chainSeconds = outlook.chainSeconds
@@ -12,8 +12,8 @@ extension PeerMessage {
     }
 
     /// Takes times that no step has as the nearest ones in range.
-    package static func outlook(_ message: Peerbuild_Peer_V1_Outlook) -> StepOutlook {
-        StepOutlook(
+    package static func outlook(_ message: Peerbuild_Peer_V1_Outlook) -> DurationEstimate {
+        DurationEstimate(
             seconds: message.seconds, chainSeconds: message.chainSeconds,
             buildSeconds: message.buildSeconds, isSmall: message.small)
     }

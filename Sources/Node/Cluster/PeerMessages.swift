@@ -131,7 +131,7 @@ package enum PeerMessage {
     }
 
     /// Without selections all of the tree is to be read.
-    package static func prefetch(_ reading: TreeReading) -> Peerbuild_Peer_V1_Prefetch {
+    package static func prefetch(_ reading: SnapshotSelection) -> Peerbuild_Peer_V1_Prefetch {
         .with {
             $0.input = input(reading.tree)
             $0.selections = (reading.selections ?? []).map(selection)
@@ -139,8 +139,8 @@ package enum PeerMessage {
     }
 
     /// Refuses what `input` refuses.
-    package static func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws(PeerCallError) -> TreeReading {
-        TreeReading(
+    package static func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws(PeerCallError) -> SnapshotSelection {
+        SnapshotSelection(
             tree: try input(message.input),
             selections: message.selections.isEmpty ? nil : message.selections.map(selection))
     }
@@ -223,7 +223,7 @@ package enum PeerMessage {
     package static func failure(_ message: Peerbuild_Peer_V1_Failure) -> VertexFailure {
         var failure = VertexFailure(
             message.message, exitCode: message.hasExitCode_p ? message.exitCode : nil, isCancelled: message.cancelled,
-            blame: Blame(code: message.blame))
+            blame: FailureCause(code: message.blame))
         if message.left.count <= leftMax {
             failure.left = message.left.map { $0.holders.isEmpty ? nil : try? input($0) }
         }

@@ -9,7 +9,7 @@ internal import Worker
 extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         try await untilStopped { [self] in
-            let held = HeldLayers(node.snapshots)
+            let held = LayerPins(node.snapshots)
             do { return try await openContainer(wanted, in: held) } catch {
                 held.release()
                 throw error
@@ -17,7 +17,7 @@ extension Build {
         }
     }
 
-    private func openContainer(_ wanted: ContainerRequest, in held: HeldLayers) async throws -> StepContainer {
+    private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> StepContainer {
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {

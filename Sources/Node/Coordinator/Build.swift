@@ -20,7 +20,7 @@ final class Build: BuildHandle {
     let request: BuildRequest
     let progress = BuildProgress()
     /// Lost when the build moves to another home.
-    let link = AskerLink()
+    let link = RequesterConnection()
 
     /// Caches outside the cluster that the build reads, each once, and what was made of them.
     private let caches = Mutex<(options: Set<CacheOption>, imports: [CacheImports])>(([], []))
@@ -28,9 +28,9 @@ final class Build: BuildHandle {
     let requests: RequestLog
     /// What the client runs by hand, and what it may look into.
     let containers = OpenContainers()
-    let failures: FailureTrees
+    let failures: DebugSnapshots
 
-    let node: HomeParts
+    let node: Coordinator
     private let keys: VertexKeys
     private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
     private let count = Mutex(0)
@@ -50,12 +50,12 @@ final class Build: BuildHandle {
     /// Why this node ended the build, for its client; pending unless it did.
     private let stopReason = Promise<String>()
 
-    init(_ request: BuildRequest, node: HomeParts, onEnd: @escaping @Sendable (Build) async -> Void) {
+    init(_ request: BuildRequest, node: Coordinator, onEnd: @escaping @Sendable (Build) async -> Void) {
         self.request = request
         self.node = node
         self.onEnd = onEnd
         blobs = node.blobs.use()
-        failures = FailureTrees(HeldLayers(node.snapshots))
+        failures = DebugSnapshots(LayerPins(node.snapshots))
         keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
         requests = RequestLog(
             RequestLog.Call(
@@ -178,7 +178,7 @@ final class Build: BuildHandle {
     }
 
     /// The tree of a reference with all its layers on this node, where `held` keeps them.
-    func localTree(of reference: BuildReference, in held: HeldLayers) async throws -> LayerChain {
+    func localTree(of reference: BuildReference, in held: LayerPins) async throws -> LayerChain {
         for _ in 0..<Solver.resultsLostMax {
             let incidents = node.integrity.incidents
             try await node.integrity.waitForRepairs()
@@ -187,7 +187,7 @@ final class Build: BuildHandle {
             do {
                 let (_, moved) = try await HomeDiskFull.explaining("its result", at: node.snapshots.root) {
                     try await TransferTally.counting {
-                        try await node.fetcher.hold(TreeReading(tree: tree, selections: nil), in: held)
+                        try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }
                 }
                 progress.addExport(moved)
@@ -231,7 +231,7 @@ final class Build: BuildHandle {
     func reading<Value>(
         _ reference: BuildReference, _ body: (ResultReader, LayerChain) throws -> Value
     ) async throws -> Value {
-        let held = HeldLayers(node.snapshots)
+        let held = LayerPins(node.snapshots)
         defer { held.release() }
         return try await DamagedData.retrying { _ in
             let chain = try await localTree(of: reference, in: held)
@@ -301,7 +301,7 @@ final class Build: BuildHandle {
     }
 
     /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
-    private func recordProvenance(of result: BuildResult, at node: HomeParts) async {
+    private func recordProvenance(of result: BuildResult, at node: Coordinator) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
             let write = try? await withTimeLimit(
                 Self.recordPatience, orThrow: CancellationError(),
@@ -402,7 +402,7 @@ final class Build: BuildHandle {
     }
 
     /// The same trees with all their layers on this node, where `held` keeps them.
-    func fetch(_ trees: [Tree], in held: HeldLayers) async throws -> [Tree] {
+    func fetch(_ trees: [Tree], in held: LayerPins) async throws -> [Tree] {
         var local: [Tree] = []
         for var tree in trees {
             let chain = try await localTree(of: tree.reference, in: held)

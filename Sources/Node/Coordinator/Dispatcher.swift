@@ -23,35 +23,35 @@ struct Dispatcher: Sendable {
         var build: BuildID
         var session: (any StepSession)?
         var entitlements: Set<String>
-        var feed: VertexFeed
+        var feed: ProgressBroadcaster
         /// Names of the segment's vertices from this one on.
         var segment: [String]
         /// What the rest of the segment reads beside its own results, as far as it exists.
-        var prefetch: @Sendable () async -> [TreeReading]
+        var prefetch: @Sendable () async -> [SnapshotSelection]
         /// Other ways to the result that were weighed before the step was placed, for the report.
         var alternatives: [BuildReport.Candidate] = []
         /// Whether a client may look into what a failure leaves behind.
         var isDebuggable = false
         /// Names of nodes that get it only if no other takes it.
         var avoided: Set<String> = []
-        /// As in `Execution`.
+        /// As in `StepRequest`.
         var shunned: [PeerID]?
-        /// As in `Execution`.
+        /// As in `StepRequest`.
         var constraints = PlacementConstraints()
         /// The label constraints of each build that wants it.
         var buildLabels: [[LabelConstraint]] = []
         /// Its priority and limit, and the build that it counts against.
-        var terms: (id: BuildID, terms: BuildTerms) = ("", BuildTerms())
-        /// As in `Execution`.
-        var link: AskerLink?
+        var terms: (id: BuildID, terms: BuildLimits) = ("", BuildLimits())
+        /// As in `StepRequest`.
+        var link: RequesterConnection?
         var keyInBuild: CacheKey?
         var generation: Int64 = 0
-        /// As in `Execution`.
+        /// As in `StepRequest`.
         var resetMounts: Set<String> = []
         /// Hears of the step if it runs at this node.
-        var copies: HomeCopies?
+        var copies: CheckpointReplicator?
         /// The times that the home expects; nil for operations that are no steps.
-        var outlook: StepOutlook?
+        var outlook: DurationEstimate?
         /// Those of all builds that want it.
         var crashes: [StepCrashes] = []
         /// Hears the seconds that it ran.
@@ -74,11 +74,11 @@ struct Dispatcher: Sendable {
         case ended(Outcome)
         /// It has not begun, and that node has a free slot; or that node had it, and drains.
         case givenBack(for: PeerID)
-        /// As in `Execution.Outcome`.
+        /// As in `StepRequest.Outcome`.
         case rejected(NodeCapabilities)
     }
 
-    let placer: Placer
+    let placer: SchedulerShell
     let nodeWait: NodeWait
     let times: StepTimes
     let executor: Executor
@@ -86,7 +86,7 @@ struct Dispatcher: Sendable {
     /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
     let keepsSecrets: Bool
     let logger: Logger
-    let gate = DispatchGate()
+    let gate = AdmissionControl()
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         var trail = StepTrail()
@@ -193,7 +193,7 @@ struct Dispatcher: Sendable {
     }
 
     /// Lets a node that runs a step fetch what a later one reads.
-    func prefetch(_ reading: TreeReading, at node: PeerID) async {
+    func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
         guard node != dialer.selfID else { return executor.prefetcher.add([reading]) }
         do {
             let stream = try await dialer.open(.prefetch, to: node)
@@ -225,7 +225,7 @@ struct Dispatcher: Sendable {
     private func execute(_ work: Work, on node: PeerID) async -> Attempt {
         // Known only now: what comes to be later is told to the node when it does.
         let prefetch = await work.prefetch()
-        var execution = Execution(
+        var execution = StepRequest(
             asker: work.asker, build: work.build,
             home: dialer.selfID, operation: work.vertex.operation,
             resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
@@ -262,7 +262,7 @@ struct Dispatcher: Sendable {
         }
     }
 
-    private func executeHere(_ execution: Execution, _ work: Work) async throws -> Execution.Outcome {
+    private func executeHere(_ execution: StepRequest, _ work: Work) async throws -> StepRequest.Outcome {
         guard let copies = work.copies else { return try await executor.executeInSpan(execution, observer(of: work)) }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
         return try await copies.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
@@ -275,7 +275,7 @@ struct Dispatcher: Sendable {
         return .refused(Refusal(node: node, name: dialer.name(of: node), failure: failure))
     }
 
-    private func finish(_ work: Work, _ outcome: Execution.Outcome, on node: PeerID) async -> Attempt {
+    private func finish(_ work: Work, _ outcome: StepRequest.Outcome, on node: PeerID) async -> Attempt {
         switch outcome {
         case .failed(let failure): return .ended(failed(failure, on: node))
         case .inputLost(let index): return .ended(.inputLost(index))
@@ -300,9 +300,9 @@ struct Dispatcher: Sendable {
         }
     }
 
-    private func observer(of work: Work) -> Execution.Observer {
+    private func observer(of work: Work) -> StepRequest.Observer {
         let feed = work.feed
-        return Execution.Observer(
+        return StepRequest.Observer(
             started: {
                 feed.changeTrail { $0.ran = UnixTime.now() }
                 feed.begin()

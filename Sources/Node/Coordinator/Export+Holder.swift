@@ -70,15 +70,15 @@ extension Export {
 
     /// The exporting side: sends trees to the client of another home node.
     static func serve(
-        _ request: ImagePush.Request, for client: any ClientSession, at node: HomeParts,
+        _ request: ImagePush.Request, for client: any ClientSession, at node: Coordinator,
         progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
         let build = Build(BuildRequest(reference: request.build, session: client), node: node) { _ in }
-        let held = HeldLayers(node.snapshots)
+        let held = LayerPins(node.snapshots)
         defer { held.release() }
         return try await TransferTally.counting {
             for item in request.items {
-                _ = try await node.fetcher.hold(TreeReading(tree: item.tree, selections: nil), in: held)
+                _ = try await node.fetcher.hold(SnapshotSelection(tree: item.tree, selections: nil), in: held)
             }
             return try await Export(build: build, node: node).send(
                 ExporterRequest(type: request.exporter, attributes: request.attributes),

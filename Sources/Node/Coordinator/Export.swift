@@ -13,7 +13,7 @@ internal import Synchronization
 /// Runs a build's exporters over its result.
 struct Export: Sendable {
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
 
     /// - Returns: the exporter response: the keys that clients read.
     func run(_ result: BuildResult) async throws -> [String: String] {
@@ -98,11 +98,11 @@ struct Export: Sendable {
         let trees = try await StatementReader(build: build, node: node).add(result, to: trees)
         if exporter.type == "image" { return try await push(exporter, trees, result, progress) }
         if let response = try await sendFromHolder(exporter, index, trees, result, progress) { return response }
-        let held = HeldLayers(node.snapshots)
+        let held = LayerPins(node.snapshots)
         defer { held.release() }
         let fetched: [Build.Tree]
         do { fetched = try await build.fetch(trees, in: held) } catch {
-            guard Blame(of: error) == .node(.privileges),
+            guard FailureCause(of: error) == .node(.privileges),
                 let response = try await sendFromHolder(exporter, index, trees, result, progress, despiteRoom: true)
             else { throw error }
             return response
@@ -233,7 +233,7 @@ extension Export {
         } catch let error as BuildError {
             node.logger.info("a holder could not push an image; this node tries", metadata: ["error": "\(error)"])
         }
-        let held = HeldLayers(node.snapshots)
+        let held = LayerPins(node.snapshots)
         defer { held.release() }
         var local = request
         local.items = try Self.items(try await build.fetch(trees, in: held), result)

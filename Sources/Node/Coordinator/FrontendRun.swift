@@ -13,7 +13,7 @@ struct FrontendRun: Sendable {
     private static let builtIn = "dockerfile.v0"
 
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
 
     func run(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
@@ -139,13 +139,13 @@ private final class Environment: FrontendEnvironment {
     private static let imageScheme = "docker-image://"
 
     private let build: Build
-    private let node: HomeParts
+    private let node: Coordinator
     /// An image reference means one digest for the whole build, however often it is named.
     private let resolved = Mutex<[String: ResolvedSource]>([:])
     /// Why the client's policy refused a source; the frontend passes only the error's text on.
     private let denials = Mutex<[String]>([])
 
-    init(build: Build, node: HomeParts) {
+    init(build: Build, node: Coordinator) {
         self.build = build
         self.node = node
     }

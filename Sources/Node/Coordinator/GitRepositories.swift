@@ -40,7 +40,7 @@ extension SourceIdentification {
 
     private static func key(of revision: GitRevision, _ source: Pb_SourceOp) throws -> CacheKey {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-        return CacheKeyAlgebra.sourceKey(kind: "git", identity: revision.identity(of: request))
+        return CacheKeyDerivation.sourceKey(kind: "git", identity: revision.identity(of: request))
     }
 
     /// The vertex with the object that its ref had when it got `key`.

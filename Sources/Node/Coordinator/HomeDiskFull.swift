@@ -25,7 +25,7 @@ struct HomeDiskFull: Error, CustomStringConvertible {
         } catch {
             guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
             let free = MachineSampler.diskFree(at: path) ?? .max
-            guard Blame(of: error) == .node(.disk) || free < fullBytes else { throw error }
+            guard FailureCause(of: error) == .node(.disk) || free < fullBytes else { throw error }
             throw HomeDiskFull(part: part, path: path, bytesFree: free, cause: "\(error)")
         }
     }

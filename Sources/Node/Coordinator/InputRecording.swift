@@ -55,7 +55,7 @@ struct InputRecording: Sendable {
                 input.listing = files(of: vertices[place]).flatMap { lister.list(selections, of: $0) }
                 taken.append(input)
             }
-            let operation = CacheKeyAlgebra.definitionKey(of: vertex, inputs: []).digest
+            let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
             var step = StepRecord(vertex, operation: operation, inputs: taken) { text in
                 secrets.reduce(masks.withoutLogins(text)) { $0.replacingOccurrences(of: $1, with: RecordedInputs.mask) }
             }
@@ -66,7 +66,7 @@ struct InputRecording: Sendable {
         inputs.listings = lister.listings
         let bytes = inputs.encoded
         guard bytes.count <= BuildInputs.bytesMax else { return nil }
-        let likeness = BuildLikeness(
+        let likeness = BuildFingerprint(
             inputs, options: request.attributes,
             image: request.exporters.lazy.compactMap { $0.attributes["name"] }.first ?? "",
             directory: request.session?.sharedKey ?? "")

@@ -23,10 +23,10 @@ final class NodeWait: Sendable {
     }
 
     private let timeout: Duration
-    private let placer: Placer
+    private let placer: SchedulerShell
     private let counts = Mutex<[String: Int]>([:])
 
-    init(timeout: Duration, placer: Placer) {
+    init(timeout: Duration, placer: SchedulerShell) {
         self.timeout = timeout
         self.placer = placer
     }

@@ -140,7 +140,7 @@ extension BuildProgress {
     }
 }
 
-extension OutsideOffer {
+extension RemoteCacheHit {
     /// What the report of a vertex calls the estimate of its run, when that was weighed against a cache.
     private static let anyNode = "any-node"
 

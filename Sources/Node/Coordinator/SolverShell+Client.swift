@@ -15,19 +15,19 @@ extension SolverShell {
         /// Caches outside the cluster that the build reads.
         var imports: [CacheImports] = []
         /// What its client may still look into.
-        var failures = FailureTrees()
+        var failures = DebugSnapshots()
         /// Where its steps ran before, so that others run them now.
         var firstRuns = StepPlaces()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
-        var terms = BuildTerms()
+        var terms = BuildLimits()
         /// Names it in the log and in its trace.
         var scope = BuildScope.current
         var traits = ClientTraits()
         /// Tells steps that the build has moved to another home.
-        var link: AskerLink?
+        var link: RequesterConnection?
         /// Lets the results that are made here outlive this node.
-        var copies: HomeCopies?
+        var copies: CheckpointReplicator?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
         var generation: Int64 = 0
         /// Whether it has steps that ignore the cache.

@@ -20,7 +20,7 @@ extension SolverShell {
             session: session(of: id), entitlements: client.entitlements, feed: feed(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
-        work.terms = BuildTerms.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
+        work.terms = BuildLimits.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
         work.buildLabels = owners(of: id).map(\.1.terms.labels)
         work.crashes = owners(of: id).map(\.1.crashes)
         if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {

@@ -16,16 +16,16 @@ package actor SolverShell {
     private(set) var solver = Solver()
     private(set) var clients: [BuildID: Client] = [:]
     /// What the vertices of live builds have shown, as far as they have shown anything.
-    private var feeds: [VertexID: VertexFeed] = [:]
+    private var feeds: [VertexID: ProgressBroadcaster] = [:]
     /// Results of live vertices that were weighed against a run.
-    private(set) var offers: [VertexID: OutsideOffer] = [:]
+    private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
 
     let records: RecordIndex
     let sources: SourceIdentification
     private let contents: ContentDigests
     let dispatcher: Dispatcher
-    let jobs: Jobs
+    let jobs: TaskRegistry
     let dialer: any PeerDialer
     let leases: LeaseRenewal
     let logger: Logger
@@ -33,7 +33,7 @@ package actor SolverShell {
 
     init(
         records: RecordIndex, sources: SourceIdentification, contents: ContentDigests, dispatcher: Dispatcher,
-        jobs: Jobs,
+        jobs: TaskRegistry,
         dialer: any PeerDialer, leases: LeaseRenewal, logger: Logger
     ) {
         self.records = records
@@ -188,9 +188,9 @@ package actor SolverShell {
     }
 
     /// What a vertex shows, to the builds that have it.
-    func feed(of id: VertexID) -> VertexFeed {
+    func feed(of id: VertexID) -> ProgressBroadcaster {
         if let feed = feeds[id] { return feed }
-        let feed = VertexFeed(digest: id.digest, name: solver.vertex(id)?.name ?? "")
+        let feed = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
         for (_, client) in owners(of: id) { feed.join(client.progress) }
         feeds[id] = feed
         return feed
@@ -280,14 +280,14 @@ package actor SolverShell {
 
     // MARK: What may come early
 
-    func sideReadings(of rest: ArraySlice<VertexID>) -> [TreeReading] {
-        rest.flatMap { solver.sideReadings(of: $0) }.map { TreeReading(tree: $0.input, selections: $0.selections) }
+    func sideReadings(of rest: ArraySlice<VertexID>) -> [SnapshotSelection] {
+        rest.flatMap { solver.sideReadings(of: $0) }.map { SnapshotSelection(tree: $0.input, selections: $0.selections) }
     }
 
     /// A result has come to be: nodes that run what its readers grow from may fetch it.
     private func announce(_ id: VertexID) {
         for (node, reading) in solver.awaitedReadings(of: id) {
-            let reading = TreeReading(tree: reading.input, selections: reading.selections)
+            let reading = SnapshotSelection(tree: reading.input, selections: reading.selections)
             jobs.start { [dispatcher] in await dispatcher.prefetch(reading, at: node) }
         }
     }
@@ -300,7 +300,7 @@ package actor SolverShell {
         feed.begin()
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
-        let held = HeldLayers(contents.snapshots)
+        let held = LayerPins(contents.snapshots)
         defer { held.release() }
         do {
             let reader = SourceReader(

@@ -30,7 +30,7 @@ struct SourceIdentification: Sendable {
     let contents: ContentDigests
     let dialer: any PeerDialer
     let records: RecordIndex
-    let disk: DiskKeeper
+    let disk: GarbageCollector
     /// Times that a tree may be collected when it has just been found.
     private static let findingsMax = 3
 
@@ -67,7 +67,7 @@ struct SourceIdentification: Sendable {
         // Here, where the image still has the name that the build gave it.
         try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
-        return Identity(key: CacheKeyAlgebra.sourceKey(kind: "image", identity: identity))
+        return Identity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
     }
 
     private func directory(
@@ -138,7 +138,7 @@ struct SourceIdentification: Sendable {
         let digest = try contents.digest(chain, [ContentSelection(path: "/")])
         let identity = [digest.description] + (time.map { [String($0)] } ?? [])
         return Identity(
-            key: CacheKeyAlgebra.sourceKey(kind: kind, identity: identity),
+            key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity),
             result: VertexResult(outputs: [chain], holders: [dialer.selfID]))
     }
 
@@ -154,7 +154,7 @@ struct SourceIdentification: Sendable {
         let blobs = SessionBlobs(session.contentStore("oci:" + store), name: "oci-layout://" + name)
         // Whoever does not have the image gets no copy of it from here.
         try await layouts.prove(digest, in: blobs)
-        let key = CacheKeyAlgebra.sourceKey(
+        let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
         if let record = records.local(key) {

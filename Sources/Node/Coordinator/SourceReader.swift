@@ -10,7 +10,7 @@ struct SourceReader: Sendable {
     /// The same one by one: what a source gave to one of them holds for all.
     var sessions: [any StepSession] = []
     /// Keeps the tree of the source here until the solver knows of it.
-    let held: HeldLayers
+    let held: LayerPins
 }
 
 /// Why a client's directory cannot be read: it must not be taken from another client, which may have one of that name.

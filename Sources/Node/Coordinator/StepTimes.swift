@@ -6,14 +6,14 @@ internal import Cluster
 internal import Solver
 internal import SwiftProtobuf
 
-/// Shares the run times of steps with the nodes that keep them: carries out what `TimeKeepers` decides.
+/// Shares the run times of steps with the nodes that keep them: carries out what `EstimateOwners` decides.
 package actor StepTimes {
-    private let placer: Placer
+    private let placer: SchedulerShell
     private let dialer: any PeerDialer
-    private let jobs: Jobs
-    private var keepers = TimeKeepers()
+    private let jobs: TaskRegistry
+    private var keepers = EstimateOwners()
 
-    init(placer: Placer, dialer: any PeerDialer, jobs: Jobs) {
+    init(placer: SchedulerShell, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.placer = placer
         self.dialer = dialer
         self.jobs = jobs
@@ -23,7 +23,7 @@ package actor StepTimes {
     nonisolated func tell(_ name: String, seconds: Double) {
         jobs.start { [dialer] in
             let (name, members) = (RunTimeEstimates.coarse(name), dialer.livePeers.map(\.id) + [dialer.selfID])
-            guard let keeper = TimeKeepers.keeper(of: name, among: members), keeper != dialer.selfID else { return }
+            guard let keeper = EstimateOwners.keeper(of: name, among: members), keeper != dialer.selfID else { return }
             _ = try? await PeerCalls(dialer: dialer).times(observed: [name: seconds], wanted: [], at: keeper)
         }
     }
@@ -48,7 +48,7 @@ package actor StepTimes {
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_TimesRequest.self)
         let count = request.observed.count + request.wanted.count
-        guard count <= TimeKeepers.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
+        guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
         for (name, seconds) in request.observed { await placer.ran(name, seconds: seconds) }
         var answer = Peerbuild_Peer_V1_TimesResponse()
         answer.known = await placer.known(request.wanted)

@@ -19,9 +19,9 @@ extension Node: LiveSource {
 
     package var pulls: RecentPulls { executing.counters.pulls }
 
-    package func sight() async -> NodeSight {
-        var sight = NodeSight()
-        sight.disk = DiskKeeper.space(at: root.path)
+    package func sight() async -> NodeSnapshot {
+        var sight = NodeSnapshot()
+        sight.disk = GarbageCollector.space(at: root.path)
         sight.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
         sight.drain = door.refusal == nil ? nil : server.drains.own.lastWords
         sight.warnings = await peers.cluster.warnings
@@ -32,7 +32,7 @@ extension Node: LiveSource {
 
 extension PeerParts {
     /// Creates the node's share of the live page.
-    func liveNode(_ stores: NodeStores, _ jobs: Jobs) -> LiveNode {
+    func liveNode(_ stores: NodeStores, _ jobs: TaskRegistry) -> LiveNode {
         let costs = StepCosts {
             (try? stores.records.cost(of: CacheKey($0))) ?? 0
         } holders: { [digests] keys in

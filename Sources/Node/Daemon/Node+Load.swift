@@ -46,7 +46,7 @@ extension Node {
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
         record.hasFoundCorruption = executing.integrity.recentDamage != nil
         await peers.cluster.setLoad(record)
-        var holdings = Holdings()
+        var holdings = CacheSummary()
         holdings.cacheKeys = UInt32(clamping: position.count)
         holdings.cacheBytes = UInt64(clamping: root.stores.snapshots.totals.bytes)
         holdings.mapEpoch = position.epoch

@@ -42,7 +42,7 @@ extension Node: LocalCache {
             let records =
                 try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
                 + ownUsage()
-            let disk = DiskKeeper.space(at: settings.root)
+            let disk = GarbageCollector.space(at: settings.root)
             return DiskUsageReport(
                 records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
         }
@@ -63,7 +63,7 @@ extension Node: LocalCache {
     /// Lets the disk's keeper see and remove what lies on it.
     func keepDisk() async {
         await executing.disk.start(
-            DiskKeeper.Account(
+            GarbageCollector.Account(
                 report: { [weak self] in
                     guard let self else { throw CancellationError() }
                     return try await diskUsage()
@@ -112,7 +112,7 @@ extension Node: LocalCache {
             guard entry.value.count <= Self.recordsCounted else { return }
             var counts: [PeerID: Int] = [:]
             for key in entry.value { for peer in holders[key] ?? [] { counts[peer, default: 0] += 1 } }
-            keepers[entry.key] = CopyOrder.keepers(
+            keepers[entry.key] = ReplicaRanking.keepers(
                 of: entry.key, among: Set(counts.filter { $0.value == entry.value.count }.keys), before: selfID,
                 copies: settings.disk.copiesMin)
         }

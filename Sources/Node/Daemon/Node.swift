@@ -27,15 +27,15 @@ internal import Worker
 package final class Node: Sendable {
     let settings: NodeParameters
     let logger: Logger
-    let jobs = Jobs()
+    let jobs = TaskRegistry()
     let root: NodeRoot
     let peers: PeerParts
     let registry: RegistryClient
-    let steps: StepExecutor
+    let steps: ContainerExecutor
     let executing: ExecutionParts
-    let home: HomeParts
+    let home: Coordinator
     /// Builds of this node's clients, which its client API begins.
-    package let builds: OwnBuilds
+    package let builds: BuildController
     /// Records of the cluster's builds.
     package let history: ClusterHistory
     let server: PeerServer
@@ -72,13 +72,13 @@ package final class Node: Sendable {
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
-        home = try HomeParts(
+        home = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
             placementTimeout: settings.placementTimeout,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
             logger: logger)
-        builds = OwnBuilds(
+        builds = BuildController(
             home: home, name: settings.name, worker: Self.worker(settings, id: root.selfID)
         ) { [listing = DeviceListing(settings.devices)] in
             listing.devices.map {
@@ -102,25 +102,25 @@ package final class Node: Sendable {
 
     private static func stepExecutor(
         _ settings: NodeParameters, _ stores: NodeStores, _ logger: Logger
-    ) throws -> StepExecutor {
+    ) throws -> ContainerExecutor {
         var configuration = StepExecutorConfiguration(
             root: stores.root, runtimePath: settings.runtimePath, forbidsNewPrivileges: settings.forbidsNewPrivileges,
             network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
                 logger.warning("\($0)")
             }, devices: settings.devices)
         configuration.network.dns = settings.dns
-        configuration.sharesPIDNamespace = settings.sharesPIDNamespace && StepExecutor.isRootless
-        if settings.sharesPIDNamespace, !StepExecutor.isRootless {
+        configuration.sharesPIDNamespace = settings.sharesPIDNamespace && ContainerExecutor.isRootless
+        if settings.sharesPIDNamespace, !ContainerExecutor.isRootless {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")
         }
         configuration.limits = settings.stepLimits
         configuration.warn = { logger.warning("\($0)") }
-        return try StepExecutor(configuration: configuration, snapshots: stores.snapshots)
+        return try ContainerExecutor(configuration: configuration, snapshots: stores.snapshots)
     }
 
     private static func history(
         _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
-        cluster: ClusterShell, jobs: Jobs, _ logger: Logger
+        cluster: ClusterShell, jobs: TaskRegistry, _ logger: Logger
     ) throws -> ClusterHistory {
         let store = try HistoryStore(
             root: stores.root + "/history",
@@ -139,14 +139,14 @@ package final class Node: Sendable {
 
     /// The node as BuildKit's clients list it (`buildctl debug workers`).
     private static func worker(_ settings: NodeParameters, id: PeerID) -> WorkerDescription {
-        let prefix = KnownNode.workerPrefix
+        let prefix = NodeInfo.workerPrefix
         var worker = WorkerDescription(
             id: "\(id)",
-            labels: settings.labels.merging(KnownNode.workerLabels) { $1 }.merging([
+            labels: settings.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
                 prefix + "hostname": settings.name,
                 prefix + "network": (settings.networkMode == .automatic ? .bridge : settings.networkMode).rawValue,
             ]) { $1 }, platforms: settings.platforms, version: settings.version)
-        if let disk = DiskKeeper.space(at: settings.root) {
+        if let disk = GarbageCollector.space(at: settings.root) {
             worker.collectionPolicies = settings.disk.policies(on: disk.total)
         }
         return worker

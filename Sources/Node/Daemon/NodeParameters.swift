@@ -126,10 +126,10 @@ package struct NodeParameters: Sendable {
     }
 
     /// The capabilities of a node with these settings, including those that it detects.
-    func capabilities(of id: PeerID, steps: StepExecutor) -> LocalCapabilities {
+    func capabilities(of id: PeerID, steps: ContainerExecutor) -> LocalCapabilities {
         var nativeFirst = platforms
         if let native = platforms.firstIndex(of: .host) { nativeFirst.swapAt(0, native) }
-        var node = KnownNode(peer: id, platforms: nativeFirst, slots: slots)
+        var node = NodeInfo(peer: id, platforms: nativeFirst, slots: slots)
         (node.name, node.labels, node.capabilities) = (name, labels, configuredCapabilities)
         return LocalCapabilities(node, devices: DeviceListing(devices), steps: steps)
     }

@@ -29,7 +29,7 @@ struct NodeRoot: Sendable {
         let root = settings.root
         lock = try RootLock(root: root)
         try RootOwners(root: root).adopt()
-        if let summary = StepExecutor.rootlessSummary { logger.notice("\(summary)") }
+        if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
         try RootHistory(root: root).checkLayerFormat()
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)

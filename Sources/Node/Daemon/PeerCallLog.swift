@@ -13,7 +13,7 @@ final class PeerCallLog: Sendable {
         case failure(PeerService, PeerID)
     }
 
-    private let causes = Mutex(CauseLog<Cause>())
+    private let causes = Mutex(RateLimitedLog<Cause>())
 
     /// Logs a line unless the cause had one within the last minute; the next line says how many were left out.
     func note(

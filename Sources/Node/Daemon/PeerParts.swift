@@ -18,7 +18,7 @@ struct PeerParts: Sendable {
     let digests: CacheMapShell
     let keys: KeyShell
     let stalls: StallMonitor
-    let seeds: SeedBook
+    let seeds: SeedResolver
     let discovery: LinkDiscovery?
     /// The members of the last run, and where those of this run are written down.
     let snapshotFile: MemberSnapshotFile
@@ -36,7 +36,7 @@ struct PeerParts: Sendable {
     /// Binds the peer port; the cluster hears nothing before `ClusterShell.run`.
     ///
     /// - Throws: `NodeError.nothingToAdvertise` when peers could not reach the bound address.
-    init(_ settings: NodeParameters, root: NodeRoot, jobs: Jobs, logger: Logger) async throws {
+    init(_ settings: NodeParameters, root: NodeRoot, jobs: TaskRegistry, logger: Logger) async throws {
         links = try PeerLinks(configuration: Self.linkConfiguration(settings, root), logger: logger)
         let bound = try await links.start()
         let advertised = Self.advertised(settings, bound)
@@ -47,7 +47,7 @@ struct PeerParts: Sendable {
         (self.address, boundPort) = (address, bound.port)
         let origin = ContinuousClock.now
         snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
-        seeds = SeedBook(seeds: settings.join, links: links, logger: logger)
+        seeds = SeedResolver(seeds: settings.join, links: links, logger: logger)
         toldAddresses = MachineNetwork.addressesForOthers()
         var gossip = GossipConfiguration()
         gossip.packetLimit = settings.packetLimit
@@ -119,7 +119,7 @@ struct PeerParts: Sendable {
     }
 
     private static func surroundings(
-        _ settings: NodeParameters, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedBook, _ jobs: Jobs
+        _ settings: NodeParameters, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver, _ jobs: TaskRegistry
     ) -> MembershipShell.Surroundings {
         MembershipShell.Surroundings(
             service: PeerService.gossip.rawValue, origin: origin, wallClock: settings.wallClock,

@@ -31,7 +31,7 @@ struct PeerServer: Sendable {
     let stalls: StallMonitor
     let snapshots: SnapshotStore
     let blobs: ContentStore
-    let taker: CopyTaker
+    let taker: ReplicaReceiver
     let executing: ExecutionParts
     let execution: ExecutionService
     let exports: ImagePushService
@@ -48,14 +48,14 @@ struct PeerServer: Sendable {
     private let calls = PeerCallLog()
 
     init(
-        stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: HomeParts, history: HistoryServer,
+        stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: Coordinator, history: HistoryServer,
         live: LiveNode, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         stalls = peers.stalls
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         drains = DrainService(cluster: peers.cluster, own: drain)
-        taker = CopyTaker(stores: stores, executing: executing, cluster: peers.cluster, digests: peers.digests)
+        taker = ReplicaReceiver(stores: stores, executing: executing, cluster: peers.cluster, digests: peers.digests)
         self.executing = executing
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,

@@ -33,15 +33,15 @@ final class ClusterItems: LiveCluster {
 
     private let own: OwnItems
     private let dialer: any PeerDialer
-    private let attendance: Attendance
+    private let attendance: SubscriberCount
     private let state = Mutex(State())
     /// Plays beside the cluster while somebody looks.
     let recording = Promise<StreamRecording>()
 
-    init(own: OwnItems, dialer: any PeerDialer, jobs: Jobs) {
+    init(own: OwnItems, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.own = own
         self.dialer = dialer
-        attendance = Attendance(limit: Self.watchersMax, jobs: jobs)
+        attendance = SubscriberCount(limit: Self.watchersMax, jobs: jobs)
     }
 
     func watch(_ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {

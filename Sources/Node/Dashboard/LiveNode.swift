@@ -13,14 +13,14 @@ package final class LiveNode: BuildAudience {
 
     private let own: OwnItems
     private let all: ClusterItems
-    private let savings: SavingsBook
+    private let savings: SavingsStore
     private let links: PageLinks
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
 
     /// Keeps the savings in a file below `root`, and shows nothing of its node before `show`.
-    package init(root: String, costs: StepCosts, dialer: any PeerDialer, jobs: Jobs) {
+    package init(root: String, costs: StepCosts, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.jobs = jobs
-        savings = SavingsBook(path: root + "/savings", costs: costs, dialer: dialer)
+        savings = SavingsStore(path: root + "/savings", costs: costs, dialer: dialer)
         own = OwnItems(savings: savings, jobs: jobs)
         all = ClusterItems(own: own, dialer: dialer, jobs: jobs)
         links = PageLinks(dialer: dialer)

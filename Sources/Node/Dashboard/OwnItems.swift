@@ -19,14 +19,14 @@ final class OwnItems: Sendable {
     private static let endedMax = (builds: 64, steps: 2_000)
 
     let source = Promise<@Sendable () -> (any LiveSource)?>()
-    private let savings: SavingsBook
-    private let attendance: Attendance
+    private let savings: SavingsStore
+    private let attendance: SubscriberCount
     private let ended = Mutex<[BuildStory]>([])
     private let tables = Mutex<(count: UInt64, current: ItemTable?)>((0, nil))
 
-    init(savings: SavingsBook, jobs: Jobs) {
+    init(savings: SavingsStore, jobs: TaskRegistry) {
         self.savings = savings
-        attendance = Attendance(limit: Self.watchersMax, jobs: jobs)
+        attendance = SubscriberCount(limit: Self.watchersMax, jobs: jobs)
     }
 
     /// The node, once it is there as a whole.

@@ -46,7 +46,7 @@ package struct CachePush: Sendable {
         let stores = CacheStores(registry: parts.registry, session: request.session)
         let target = try CacheTarget(exporting: request.cache)
         guard let writer = try stores.writer(to: target) else { return [:] }
-        let held = HeldLayers(parts.fetcher.snapshots)
+        let held = LayerPins(parts.fetcher.snapshots)
         defer { held.release() }
         let fetcher = parts.fetcher
         let exporter = parts.exporter(for: request.session, progress: progress)
@@ -57,7 +57,7 @@ package struct CachePush: Sendable {
                 group.addTask {
                     let tree = Assignment.Input(chain: LayerChain([layer]), holders: request.holders)
                     do {
-                        _ = try await fetcher.hold(TreeReading(tree: tree, selections: nil), in: held)
+                        _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     } catch is LayersUnavailable {
                         return nil
                     }

@@ -80,7 +80,7 @@ package struct CachePushService: Sendable {
                 }
             }
         } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: Blame(of: error))) }
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: FailureCause(of: error))) }
         }
     }
 

@@ -42,7 +42,7 @@ struct Claims: Sendable {
     /// When an arbiter dies, the node that runs the key tells the next one before those that wait for it ask there.
     private static let holderPrecedence = Duration.milliseconds(250)
 
-    let board: ClaimBoard
+    let board: ClaimServer
     let dialer: any PeerDialer
     let logger: Logger
 

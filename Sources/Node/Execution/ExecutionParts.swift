@@ -47,16 +47,16 @@ package struct ExecutionParts: Sendable {
     }
 
     package let counters = RuntimeCounters()
-    package let disk: DiskKeeper
+    package let disk: GarbageCollector
     package let slots: Slots
     /// The empty container that says whether steps can run.
-    package let trial: StepTrial
-    package let fitness: StepFitness
+    package let trial: RuntimeProbe
+    package let fitness: RuntimeHealth
     package let records: RecordIndex
     /// Verifies stored data and quarantines what is damaged.
     package let integrity: StoreIntegrity
-    package let reunion: RecordReunion
-    package let board: ClaimBoard
+    package let reunion: RecordReconciliation
+    package let board: ClaimServer
     /// Exchanges cache mounts with other nodes.
     package let mounts: ClusterMounts
     package let leases: LeaseRenewal
@@ -70,13 +70,13 @@ package struct ExecutionParts: Sendable {
 
     /// Puts them together; nothing runs before somebody asks for it.
     package init(
-        _ settings: Settings, stores: NodeStores, steps: StepExecutor, capabilities: LocalCapabilities,
-        registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: Jobs, logger: Logger
+        _ settings: Settings, stores: NodeStores, steps: ContainerExecutor, capabilities: LocalCapabilities,
+        registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell, jobs: TaskRegistry, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
-        disk = DiskKeeper(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
+        disk = GarbageCollector(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
             [root = stores.root] in
-            DiskKeeper.space(at: root)
+            GarbageCollector.space(at: root)
         }
         slots = Slots(
             count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
@@ -93,7 +93,7 @@ package struct ExecutionParts: Sendable {
         fetcher = LayerFetcher(
             snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
             integrity: integrity, disk: disk, logger: logger)
-        reunion = RecordReunion(
+        reunion = RecordReconciliation(
             store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger)
 
         loader = ImageLoader(
@@ -105,14 +105,14 @@ package struct ExecutionParts: Sendable {
         images = ImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
-            lender: { try await LentAgent.lend($0, of: $1, $2) })
+            lender: { try await ForwardedAgent.lend($0, of: $1, $2) })
         pushes = ImagePushService(
             push: ImagePush(loader: loader, registry: registry, fetcher: fetcher), dialer: cluster,
             trees: settings.trees)
 
-        trial = StepTrial(steps: steps, snapshots: snapshots)
-        fitness = StepFitness(logger: logger) { [trial] in try await trial.run() }
-        board = ClaimBoard()
+        trial = RuntimeProbe(steps: steps, snapshots: snapshots)
+        fitness = RuntimeHealth(logger: logger) { [trial] in try await trial.run() }
+        board = ClaimServer()
         mounts = steps.keepCacheMounts { [fetcher, disk, slots, board] in
             ClusterMounts(
                 $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,

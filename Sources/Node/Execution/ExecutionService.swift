@@ -41,7 +41,7 @@ package struct ExecutionService: Sendable {
 
     private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
         let session = await session(for: request)
-        let link = AskerLink()
+        let link = RequesterConnection()
         // Without an operation it asks to join the run of the key.
         guard request.operation.isEmpty else {
             var execution = try Self.execution(request, session)
@@ -91,8 +91,8 @@ package struct ExecutionService: Sendable {
 
     /// Sends what a run shows, then its outcome.
     private func serve(
-        _ stream: any PeerStream, _ events: StepEventQueue, _ link: AskerLink,
-        _ run: @escaping @Sendable (Execution.Observer) async throws -> Execution.Outcome
+        _ stream: any PeerStream, _ events: StepEventQueue, _ link: RequesterConnection,
+        _ run: @escaping @Sendable (StepRequest.Observer) async throws -> StepRequest.Outcome
     ) async throws {
         try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExecuteEvent?.self) { group in
             group.addTask {
@@ -126,11 +126,11 @@ package struct ExecutionService: Sendable {
 
     private static func execution(
         _ request: Peerbuild_Peer_V1_ExecuteRequest, _ session: (any StepSession)?
-    ) throws -> Execution {
+    ) throws -> StepRequest {
         guard request.inputs.count <= inputsMax else { throw PeerCallError.malformed("\(request.inputs.count) inputs") }
         let operation = try Pb_Op(serializedBytes: request.operation)
         try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
-        return Execution(
+        return StepRequest(
             asker: request.build, build: request.group, home: PeerID(rawValue: request.home),
             operation: operation,
             resources: request.resources.isEmpty ? nil : try Pb_LinuxResources(serializedBytes: request.resources),
@@ -143,7 +143,7 @@ package struct ExecutionService: Sendable {
             isDebuggable: request.debuggable)
     }
 
-    private static func event(_ outcome: Execution.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
+    private static func event(_ outcome: StepRequest.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
         .with {
             switch outcome {
             case .finished(let record, let merged, let moved, let seconds):

@@ -34,7 +34,7 @@ extension Executor {
             guard let record, await accepts(record) else { return nil }
             return record
         }
-        var course = StepCourse()
+        var course = ExecutionState()
         var effect = course.handle(.begun)
         while true {
             switch effect {

@@ -7,7 +7,7 @@ internal import Solver
 /// The records that an execution may take instead of running, and the one that it makes.
 extension Executor {
     /// The record, if it is valid and derives from the same runs as the execution's inputs.
-    func usable(_ record: FoundRecord?, for execution: Execution) -> FoundRecord? {
+    func usable(_ record: FoundRecord?, for execution: StepRequest) -> FoundRecord? {
         guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
         // A record under the key of the build is the build's own run, from before a failover.
         guard execution.commonKey == nil else { return record }
@@ -16,7 +16,7 @@ extension Executor {
     }
 
     /// Stores the outputs of a run with their lineage, and announces them.
-    func record(_ outputs: [LayerChain?], of execution: Execution, seconds: Double) async throws -> FoundRecord {
+    func record(_ outputs: [LayerChain?], of execution: StepRequest, seconds: Double) async throws -> FoundRecord {
         let (key, now) = (execution.commonKey ?? execution.key, UnixTime.now())
         var lineage = execution.lineage
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {

@@ -18,7 +18,7 @@ extension Executor {
     /// A step that the kernel kills for want of memory waits for an empty node, and `body` runs once more, unless the
     /// step had most of the memory already.
     func inSlot<T: Sendable>(
-        _ execution: Execution, _ observer: Execution.Observer, _ body: @Sendable (StepShare) async throws -> T
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ body: @Sendable (StepShare) async throws -> T
     ) async throws -> T {
         var request = SlotRequest(
             build: execution.build, isFromPeer: execution.priority == .peer, priority: execution.buildPriority)
@@ -42,7 +42,7 @@ extension Executor {
 
     /// Runs a step in a slot and learns its memory; nil when it has to run once more, alone.
     private func attempt<T: Sendable>(
-        _ request: SlotRequest, _ execution: Execution, _ observer: Execution.Observer,
+        _ request: SlotRequest, _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepShare) async throws -> T
     ) async throws -> T? {
         let (asked, wait) = (clock.now, Span.begin("wait for a slot"))
@@ -93,7 +93,7 @@ extension Executor {
         return request.isAlone ? "\(cause), though no other step ran" : cause
     }
 
-    private func notice(_ places: String, _ observer: Execution.Observer) -> Slots.Notice {
+    private func notice(_ places: String, _ observer: StepRequest.Observer) -> Slots.Notice {
         { wait, holders, isOver in
             let node = dialer.name(of: dialer.selfID)
             let line =

@@ -4,8 +4,8 @@ internal import Telemetry
 extension Executor {
     /// Does `execute` in a span with the step's name, as BuildKit has one.
     package func executeInSpan(
-        _ execution: Execution, _ observer: Execution.Observer
-    ) async throws -> Execution.Outcome {
+        _ execution: StepRequest, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
         // An asker is the vertex's digest and, behind a slash, its salt.
         guard var span = Span.begin(execution.name, ["vertex": String(execution.asker.prefix { $0 != "/" })]) else {
             return try await execute(execution, observer)

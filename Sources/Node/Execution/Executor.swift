@@ -18,7 +18,7 @@ package import Worker
 /// The order matters. The claim comes first, so that waiting for somebody else's run takes no slot and pulls nothing.
 /// Inputs are pulled before the slot is taken. The record is durable before anybody hears of it.
 package struct Executor: Sendable {
-    package let steps: StepExecutor
+    package let steps: ContainerExecutor
     let files: FileOperations
     package let images: ImageSource
     let repositories: GitSource
@@ -30,38 +30,38 @@ package struct Executor: Sendable {
     /// For operations that change files and run no step: more at once than disks and processors take would only keep
     /// everybody else waiting.
     let fileSlots: Slots
-    let fitness: StepFitness
+    let fitness: RuntimeHealth
     package let capabilities: LocalCapabilities
     let dialer: any PeerDialer
     let counters: RuntimeCounters
-    let jobs: Jobs
+    let jobs: TaskRegistry
     /// Steps under a claim, for whoever else waits for them.
     let runs = SharedRuns()
     /// Steps that have no slot yet.
     package let waiting = WaitingSteps()
     /// Streams on which others run steps for this node.
-    package let parting = PartingStreams()
+    package let parting = DetachableStreams()
     /// Steps that go on without a home.
     package let orphans = OrphanList()
     /// Takes steps of other homes off this node.
     package let evictions = Evictions()
     let logger: Logger
     /// Nil where nothing watches the disk.
-    var disk: DiskKeeper?
+    var disk: GarbageCollector?
     let clock = ContinuousClock()
 
     /// Runs vertices on other nodes.
     package var remote: RemoteExecution { RemoteExecution(dialer: dialer, parting: parting, jobs: jobs) }
 
     /// Runs the vertex unless a record of its key is found; waits while another node runs it.
-    package func execute(_ execution: Execution, _ observer: Execution.Observer) async throws -> Execution.Outcome {
+    package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome {
         var execution = execution
         if execution.ignoresCache {
             guard let key = execution.keyInBuild else { return try await run(execution, observer) }
             (execution.key, execution.commonKey) = (key, execution.key)
         }
-        let following = StepFollowing(claims: claims, runs: runs, remote: remote, logger: logger)
-        var course = StepCourse()
+        let following = ClaimWaiter(claims: claims, runs: runs, remote: remote, logger: logger)
+        var course = ExecutionState()
         var effect = course.handle(.begun)
         while true {
             switch effect {
@@ -92,8 +92,8 @@ package struct Executor: Sendable {
 
     /// Runs the step for all who wait for it or will: it goes on when this caller leaves and another is there.
     private func runClaimed(
-        _ execution: Execution, _ claim: Claim, _ observer: Execution.Observer
-    ) async throws -> Execution.Outcome {
+        _ execution: StepRequest, _ claim: Claim, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here: each run has a job of its own.
         let name = "run \(execution.key) \(UUID())"
@@ -115,8 +115,8 @@ package struct Executor: Sendable {
     /// What came of a run of the key that is here already, as another arbiter had given it; nil when there is none, or it
     /// made nothing.
     private func joined(
-        _ execution: Execution, _ claim: Claim, _ observer: Execution.Observer
-    ) async throws -> Execution.Outcome? {
+        _ execution: StepRequest, _ claim: Claim, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome? {
         guard let run = runs.run(of: execution.key) else { return nil }
         do {
             switch try await run.follow(.init(execution, observer)) {
@@ -136,8 +136,8 @@ package struct Executor: Sendable {
         }
     }
 
-    private func perform(_ execution: Execution, _ granted: Claim, _ shared: SharedRun) async {
-        let keeping = ClaimKeeping(claims: claims, key: execution.key, run: shared, runs: runs) { record in
+    private func perform(_ execution: StepRequest, _ granted: Claim, _ shared: SharedRun) async {
+        let keeping = ClaimRenewal(claims: claims, key: execution.key, run: shared, runs: runs) { record in
             for holder in record.result.holders {
                 if let known = usable(await confirm(execution.key, at: holder), for: execution) { return known }
             }
@@ -167,13 +167,13 @@ package struct Executor: Sendable {
     }
 
     private func run(
-        _ execution: Execution, _ observer: Execution.Observer
-    ) async throws -> Execution.Outcome {
+        _ execution: StepRequest, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
         guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
         let admitted = clock.now
         let tally = TransferTally()
         // What it reads and makes: until its outcome is there, also while room is made for another attempt.
-        let held = HeldLayers(fetcher.snapshots)
+        let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
         return try await TransferTally.$current.withValue(tally) {
             do {
@@ -199,11 +199,11 @@ package struct Executor: Sendable {
         }
     }
 
-    private var rejection: Execution.Outcome { .rejected(capabilities.node.capabilities) }
+    private var rejection: StepRequest.Outcome { .rejected(capabilities.node.capabilities) }
 
     /// A failure with whose fault it is: what the error leaves open an empty container tells.
-    private func failure(_ error: any Error, of execution: Execution) async -> VertexFailure {
-        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: Blame(of: error))
+    private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
+        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: FailureCause(of: error))
         execution.leftovers?.add(to: &failure, holder: dialer.selfID)
         if let disk, await disk.isForWantOfRoom(error) {
             failure.message += "; without what it wrote, \(await disk.shortage)"
@@ -223,8 +223,8 @@ package struct Executor: Sendable {
     }
 
     private func run(
-        _ execution: Execution, in held: HeldLayers, _ observer: Execution.Observer, _ tally: TransferTally
-    ) async throws -> Execution.Outcome {
+        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferTally
+    ) async throws -> StepRequest.Outcome {
         // A device may be sought at many nodes, which need no inputs to say that they lack it.
         if case .exec(let step) = execution.operation.op {
             try steps.checkDevices(
@@ -262,7 +262,7 @@ package struct Executor: Sendable {
 
     /// Runs `body` in a slot, unless the step is given back while it waits for one.
     private func inQueue<T: Sendable>(
-        _ execution: Execution, _ observer: Execution.Observer,
+        _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @escaping @Sendable (StepShare) async throws -> T
     ) async throws -> T {
         try await waiting.queueing(execution) { begin in
@@ -275,7 +275,7 @@ package struct Executor: Sendable {
 
     /// Carries out the operation on inputs that are on this node.
     private func operate(
-        _ execution: Execution, _ observer: Execution.Observer, _ share: StepShare
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
             session: execution.session, entitlements: execution.entitlements, log: observer.log,
@@ -334,13 +334,13 @@ package struct Executor: Sendable {
 
     /// Brings here what the step reads; the index of an input that nobody gives any more, if there is one.
     private func fetchInputs(
-        of execution: inout Execution, in held: HeldLayers, _ observer: Execution.Observer, _ tally: TransferTally
+        of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferTally
     ) async throws -> Int? {
         let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
-        var aside: [TreeReading] = []
+        var aside: [SnapshotSelection] = []
         for (index, input) in execution.inputs.enumerated() {
             do {
-                let reading = TreeReading(tree: input, selections: reads[index])
+                let reading = SnapshotSelection(tree: input, selections: reads[index])
                 aside += await prefetcher.giveWay(to: input.chain.layers.map(\.id))
                 tally.add(prefetcher.claim(input.chain))
                 execution.inputs[index].chain = try await WaitNotice.during(

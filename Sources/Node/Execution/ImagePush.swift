@@ -90,10 +90,10 @@ package struct ImagePush: Sendable {
         _ request: Request, _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
         // Until the registry has all of it: an exporter reads the layers one after the other.
-        let held = HeldLayers(fetcher.snapshots)
+        let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
         for item in request.items {
-            _ = try await fetcher.hold(TreeReading(tree: item.tree, selections: nil), in: held)
+            _ = try await fetcher.hold(SnapshotSelection(tree: item.tree, selections: nil), in: held)
         }
         let input = ExportInput(
             items: request.items.map(\.exported), metadata: request.metadata, attributes: request.attributes,

@@ -79,7 +79,7 @@ package struct ImagePushService: Sendable {
                 PeerMessage.set(outcome.moved, in: &$0.done)
             }
         } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: Blame(of: error))) }
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: FailureCause(of: error))) }
         }
     }
 
@@ -143,7 +143,7 @@ package struct ImagePushService: Sendable {
                 case .progress(let status):
                     progress(status.id, status.name, status.current, status.total, status.done)
                 case .done(let done): return (done.response, PeerMessage.moved(done))
-                case .failed(let failure) where failure.blame == Blame.work.code: throw BuildError(failure.message)
+                case .failed(let failure) where failure.blame == FailureCause.work.code: throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }

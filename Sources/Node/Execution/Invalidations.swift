@@ -30,7 +30,7 @@ package actor Invalidations {
     private let store: RecordStore
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let logger: Logger
     private var listener: @Sendable ([Invalidation]) async -> Void = { _ in }
     /// The next broadcast, and the one in progress.
@@ -42,7 +42,7 @@ package actor Invalidations {
     private var peerHorizon: Int64 = 0
     private let sweeps = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
 
-    init(store: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: Jobs, logger: Logger) throws {
+    init(store: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
         state = Mutex(try store.invalidations())
         self.store = store
         self.digests = digests

@@ -21,7 +21,7 @@ extension LayerFetcher {
     /// parts only.
     ///
     /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
-    package func hold(_ reading: TreeReading, in held: HeldLayers) async throws -> LayerChain {
+    package func hold(_ reading: SnapshotSelection, in held: LayerPins) async throws -> LayerChain {
         let chain = reading.tree.chain
         if held.hold(chain.layers.map(\.id)) { return chain }
         return try await renewingLeases(on: reading.tree) {

@@ -36,15 +36,15 @@ package struct LayerFetcher: Sendable {
     let integrity: StoreIntegrity
     let logger: Logger
     /// Nil where nothing watches the disk.
-    private var disk: DiskKeeper?
-    let standing = HolderStanding()
+    private var disk: GarbageCollector?
+    let standing = PeerReputation()
     /// Whose turn it is on the links.
     var priority = StreamPriority.pull
     private let puller: LayerPuller
 
     init(
         snapshots: SnapshotStore, blobs: ContentStore, dialer: any PeerDialer, counters: RuntimeCounters,
-        leases: LeaseRenewal, integrity: StoreIntegrity, disk: DiskKeeper? = nil, logger: Logger
+        leases: LeaseRenewal, integrity: StoreIntegrity, disk: GarbageCollector? = nil, logger: Logger
     ) {
         self.snapshots = snapshots
         self.blobs = blobs

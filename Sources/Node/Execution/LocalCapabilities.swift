@@ -12,13 +12,13 @@ package final class LocalCapabilities: Sendable {
     private static let networkRetryPeriod = Duration.seconds(10)
 
     /// The parts of the node's description that do not change while it runs.
-    private let configured: KnownNode
+    private let configured: NodeInfo
     private let devices: DeviceListing
-    private let steps: StepExecutor
+    private let steps: ContainerExecutor
     private let detected = Mutex<(capabilities: NodeCapabilities, at: ContinuousClock.Instant)?>(nil)
 
     /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
-    package init(_ configured: KnownNode, devices: DeviceListing, steps: StepExecutor) {
+    package init(_ configured: NodeInfo, devices: DeviceListing, steps: ContainerExecutor) {
         self.configured = configured
         self.devices = devices
         self.steps = steps
@@ -33,7 +33,7 @@ package final class LocalCapabilities: Sendable {
     package var entitlements: [String] { configured.capabilities.entitlements }
 
     /// The description of this node, without its load.
-    package var node: KnownNode {
+    package var node: NodeInfo {
         var node = configured
         node.capabilities.formUnion(
             detected.withLock { last in
@@ -64,7 +64,7 @@ package final class LocalCapabilities: Sendable {
     /// Gossip can be out of date, and only this node's policy grants entitlements.
     ///
     /// `awaitsProbe` waits for the first probe of the step network, which is pointless without another node to go to.
-    func admits(_ execution: Execution, awaitsProbe: Bool) async -> Bool {
+    func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
         var constraints = execution.constraints
         constraints.excludedNodes = []
         if case .exec(let exec) = execution.operation.op {
@@ -77,7 +77,7 @@ package final class LocalCapabilities: Sendable {
 
     /// Whether a step that needed a network failed while this node had none, so that the failure may not be its own.
     func lostNetwork(
-        during execution: Execution, since start: ContinuousClock.Instant, _ error: any Error
+        during execution: StepRequest, since start: ContinuousClock.Instant, _ error: any Error
     ) async -> Bool {
         guard execution.constraints.needsNetwork, case OperationError.exit = error else { return false }
         await steps.probeNetwork(maxAge: .zero)

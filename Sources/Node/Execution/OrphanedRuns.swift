@@ -12,12 +12,12 @@ struct OrphanedRuns: Sendable {
     /// How long a step goes on for a build that may come back.
     static let graceTime = Duration.seconds(120)
 
-    let jobs: Jobs
+    let jobs: TaskRegistry
     let logger: Logger
     var graceTime = Self.graceTime
     var list = OrphanList()
 
-    /// Lets the run go on for a while; `vigil` is what `StepAudience` calls this wait.
+    /// Lets the run go on for a while; `vigil` is what `StepSubscribers` calls this wait.
     func keep(_ run: SharedRun, _ vigil: Int, step: String, of build: String = "") {
         logger.info(
             "the home node of a step is gone; the step goes on for a while, as its build may come back",

@@ -19,16 +19,16 @@ package final class Prefetcher: Sendable {
     private static let broughtMax = 256
 
     private struct State {
-        var waiting: [TreeReading] = []
+        var waiting: [SnapshotSelection] = []
         var isRunning = false
         /// What is on its way, and the word to stop.
-        var current: (reading: TreeReading, stop: AsyncStream<Void>.Continuation)?
+        var current: (reading: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
         var giveWay: [CheckedContinuation<Void, Never>] = []
         /// What has come of trees that no step has read yet, oldest first.
         var brought: [(tree: Digest, moved: MovedBytes)] = []
 
         /// Takes out what has one of these layers to bring.
-        mutating func setAside(_ layers: Set<Digest>) -> [TreeReading] {
+        mutating func setAside(_ layers: Set<Digest>) -> [SnapshotSelection] {
             let aside = waiting.filter { $0.hasAny(of: layers) }
             waiting.removeAll { $0.hasAny(of: layers) }
             return aside
@@ -36,10 +36,10 @@ package final class Prefetcher: Sendable {
     }
 
     private let fetcher: LayerFetcher
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let state = Mutex(State())
 
-    init(_ fetcher: LayerFetcher, jobs: Jobs) {
+    init(_ fetcher: LayerFetcher, jobs: TaskRegistry) {
         var behind = fetcher
         behind.priority = .prefetch
         self.fetcher = behind
@@ -47,7 +47,7 @@ package final class Prefetcher: Sendable {
     }
 
     /// Begins with those trees of which something is missing here.
-    package func add(_ readings: [TreeReading]) {
+    package func add(_ readings: [SnapshotSelection]) {
         let missing = readings.filter { reading in
             reading.tree.chain.layers.contains { !fetcher.snapshots.contains($0.id) }
         }
@@ -64,7 +64,7 @@ package final class Prefetcher: Sendable {
     ///
     /// Whoever waits for the layers adds the trees again when they are here: a tree may share only its base with what the
     /// step grows from.
-    func giveWay(to layers: [Digest]) async -> [TreeReading] {
+    func giveWay(to layers: [Digest]) async -> [SnapshotSelection] {
         let missing = Set(layers.filter { !fetcher.snapshots.contains($0) })
         guard !missing.isEmpty else { return [] }
         let (aside, current) = state.withLock { ($0.setAside(missing), $0.current?.reading) }
@@ -118,7 +118,7 @@ package final class Prefetcher: Sendable {
         }
     }
 
-    private func next() -> (TreeReading, AsyncStream<Void>)? {
+    private func next() -> (SnapshotSelection, AsyncStream<Void>)? {
         state.withLock { state in
             guard !state.waiting.isEmpty else {
                 state.isRunning = false
@@ -131,8 +131,8 @@ package final class Prefetcher: Sendable {
         }
     }
 
-    private func fetch(_ reading: TreeReading) async {
-        let (held, tally) = (HeldLayers(fetcher.snapshots), TransferTally())
+    private func fetch(_ reading: SnapshotSelection) async {
+        let (held, tally) = (LayerPins(fetcher.snapshots), TransferTally())
         defer {
             held.release()
             note(tally.value, of: reading.tree.chain)

@@ -70,7 +70,7 @@ package final class RecordIndex: Sendable {
 
     /// Whether none of the runs that a record relies on was refreshed or revoked.
     ///
-    /// A record under the key of one build (`Execution.keyInBuild`) is exempt: that build needs it after a failover.
+    /// A record under the key of one build (`StepRequest.keyInBuild`) is exempt: that build needs it after a failover.
     package func isValid(_ record: FoundRecord) -> Bool {
         let table = invalidations.table
         return table.isValid(record.result.lineage) && table.isValid(record.reads)

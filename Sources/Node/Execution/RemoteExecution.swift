@@ -15,13 +15,13 @@ package struct RemoteExecution: Sendable {
     private static let farewellLimit = Duration.seconds(5)
 
     let dialer: any PeerDialer
-    let parting: PartingStreams
-    let jobs: Jobs
+    let parting: DetachableStreams
+    let jobs: TaskRegistry
 
     /// Throws when the peer or the link to it is lost; then the vertex may run elsewhere.
     package func execute(
-        _ execution: Execution, on peer: PeerID, _ observer: Execution.Observer
-    ) async throws -> Execution.Outcome {
+        _ execution: StepRequest, on peer: PeerID, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
         guard let outcome = try await run(try request(execution), on: peer, execution.link, observer) else {
             throw PeerCallError.malformed("an answer of an unknown kind")
         }
@@ -32,7 +32,7 @@ package struct RemoteExecution: Sendable {
     ///
     /// False when the peer does not run the key. `joined` is called with each word of the run.
     func join(
-        _ execution: Execution, at peer: PeerID, _ observer: Execution.Observer, joined: @escaping @Sendable () -> Void
+        _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer, joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
         let request = Peerbuild_Peer_V1_ExecuteRequest.with {
             $0.build = execution.asker
@@ -45,9 +45,9 @@ package struct RemoteExecution: Sendable {
 
     /// Nil when the peer has no room, or nothing to join.
     private func run(
-        _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: AskerLink?,
-        _ observer: Execution.Observer, joined: @Sendable () -> Void = {}
-    ) async throws -> Execution.Outcome? {
+        _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
+        _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
+    ) async throws -> StepRequest.Outcome? {
         var request = request
         (request.traceparent, request.reference) = (BuildScope.traceparent, BuildScope.current?.build ?? "")
         let stream = try await dialer.open(.execute, to: peer)
@@ -93,7 +93,7 @@ package struct RemoteExecution: Sendable {
         }
     }
 
-    private func request(_ execution: Execution) throws -> Peerbuild_Peer_V1_ExecuteRequest {
+    private func request(_ execution: StepRequest) throws -> Peerbuild_Peer_V1_ExecuteRequest {
         try .with {
             $0.build = execution.asker
             $0.group = execution.build

@@ -7,30 +7,30 @@ internal import Synchronization
 /// A step that runs on this node, for everybody who waits for it here or at other nodes.
 ///
 /// Whoever joins hears its output from the beginning, and lends it a client that it may ask. It ends by itself, or when
-/// nobody waits for it any more (`StepAudience`): the build that began it may end before.
+/// nobody waits for it any more (`StepSubscribers`): the build that began it may end before.
 final class SharedRun: Sendable {
     /// Somebody who waits.
     struct Follower: Sendable {
-        var observer: Execution.Observer
+        var observer: StepRequest.Observer
         var session: (any StepSession)?
         /// Tells whether the peer that waits was lost, or its build has moved.
-        var link: AskerLink?
+        var link: RequesterConnection?
 
-        init(observer: Execution.Observer, session: (any StepSession)? = nil, link: AskerLink? = nil) {
+        init(observer: StepRequest.Observer, session: (any StepSession)? = nil, link: RequesterConnection? = nil) {
             self.observer = observer
             self.session = session
             self.link = link
         }
 
         /// Whoever wants the execution.
-        init(_ execution: Execution, _ observer: Execution.Observer) {
+        init(_ execution: StepRequest, _ observer: StepRequest.Observer) {
             self.init(observer: observer, session: execution.session, link: execution.link)
         }
     }
 
     private struct State {
         var followers: [(number: Int, follower: Follower)] = []
-        var audience = StepAudience()
+        var audience = StepSubscribers()
         var hasStarted = false
         /// Bounded by what a step's output may be.
         var logs: [(stream: Int, bytes: [UInt8])] = []
@@ -38,7 +38,7 @@ final class SharedRun: Sendable {
         var statuses: [(id: String, name: String, current: Int64, total: Int64, done: Bool)] = []
     }
 
-    private let outcome = Promise<Execution.Outcome>()
+    private let outcome = Promise<StepRequest.Outcome>()
     private let state = Mutex(State())
     /// Stops the step.
     private let abandon: @Sendable () -> Void
@@ -58,8 +58,8 @@ final class SharedRun: Sendable {
     }
 
     /// What the step tells goes to all who wait, under one lock, so that each hears one order.
-    var observer: Execution.Observer {
-        Execution.Observer(
+    var observer: StepRequest.Observer {
+        StepRequest.Observer(
             started: { [self] in
                 tell({ state in
                     state.hasStarted = true
@@ -77,14 +77,14 @@ final class SharedRun: Sendable {
             })
     }
 
-    private func tell(_ note: (inout State) -> Void, _ body: (Execution.Observer) -> Void) {
+    private func tell(_ note: (inout State) -> Void, _ body: (StepRequest.Observer) -> Void) {
         state.withLock { state in
             note(&state)
             for (_, follower) in state.followers { body(follower.observer) }
         }
     }
 
-    func end(_ result: Result<Execution.Outcome, any Error>) {
+    func end(_ result: Result<StepRequest.Outcome, any Error>) {
         switch result {
         case .success(let value): outcome.fulfil(value)
         case .failure(let error): outcome.fail(error)
@@ -92,13 +92,13 @@ final class SharedRun: Sendable {
     }
 
     /// Waits for the step's outcome; nil when everybody had left it before, and it is being stopped.
-    func follow(_ follower: Follower) async throws -> Execution.Outcome? {
+    func follow(_ follower: Follower) async throws -> StepRequest.Outcome? {
         guard let number = join(follower) else { return nil }
         return try await outcome(for: number)
     }
 
     /// Waits for the outcome as the follower of that number, who leaves with the end of this call.
-    func outcome(for number: Int) async throws -> Execution.Outcome {
+    func outcome(for number: Int) async throws -> StepRequest.Outcome {
         defer { leave(number) }
         return try await outcome.value
     }
@@ -142,7 +142,7 @@ final class SharedRun: Sendable {
     /// Waits until the run is over, or the task is cancelled, without a wish for its outcome.
     func waitUntilEnded() async { _ = try? await outcome.value }
 
-    private func carryOut(_ decide: (inout State) -> StepAudience.Effect) {
+    private func carryOut(_ decide: (inout State) -> StepSubscribers.Effect) {
         let effect = state.withLock { decide(&$0) }
         guard outcome.outcome == nil else { return }
         switch effect {

@@ -74,7 +74,7 @@ package actor Slots {
     package func wouldLend(to request: SlotRequest) -> Bool { queue.wouldLend(to: request, at: now) }
 
     /// As `SlotQueue` expects it, in seconds.
-    func expectedWait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool) -> Double {
+    func expectedWait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool) -> Double {
         queue.expectedWait(of: step, behind: arriving, isWaiting: isWaiting, at: now)
     }
 

@@ -20,8 +20,8 @@ final class StepEventQueue: Sendable {
 
     init() { (signals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1)) }
 
-    var observer: Execution.Observer {
-        Execution.Observer(
+    var observer: StepRequest.Observer {
+        StepRequest.Observer(
             started: { [self] in add(.with { $0.started = true }) },
             log: { [self] stream, bytes in
                 add(

@@ -14,10 +14,10 @@ package final class WaitingSteps: Sendable {
 
     private struct State {
         /// The outlook of each step that fetches its inputs.
-        var arriving: [StepOutlook?] = []
+        var arriving: [DurationEstimate?] = []
         var count = 0
         /// The oldest first; whoever takes an entry out decides whether its step begins here or is given back.
-        var movable: [(step: QueueRelief.Step, taker: Promise<PeerID>)] = []
+        var movable: [(step: RebalancePolicy.Step, taker: Promise<PeerID>)] = []
 
         mutating func take(_ number: Int) -> Promise<PeerID>? {
             guard let index = movable.firstIndex(where: { $0.step.number == number }) else { return nil }
@@ -37,7 +37,7 @@ package final class WaitingSteps: Sendable {
     package var now: MonotonicInstant { .zero + (ContinuousClock.now - origin) }
 
     /// Steps in the queue that may run elsewhere, the oldest first.
-    package var movable: [QueueRelief.Step] { state.withLock { $0.movable.map(\.step) } }
+    package var movable: [RebalancePolicy.Step] { state.withLock { $0.movable.map(\.step) } }
 
     /// Whether there is such a step.
     package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
@@ -52,7 +52,7 @@ package final class WaitingSteps: Sendable {
     }
 
     /// The seconds until a step would have one of the slots; `isWaiting`: it is in their queue already.
-    package func expectedWait(of step: StepOutlook, for slots: Slots, isWaiting: Bool = false) async -> Double {
+    package func expectedWait(of step: DurationEstimate, for slots: Slots, isWaiting: Bool = false) async -> Double {
         await slots.expectedWait(of: step, behind: state.withLock { $0.arriving }, isWaiting: isWaiting)
     }
 
@@ -63,7 +63,7 @@ package final class WaitingSteps: Sendable {
     }
 
     /// Counts a step as load while `body` fetches its inputs.
-    func arriving<Value>(_ execution: Execution, _ body: () async throws -> Value) async rethrows -> Value {
+    func arriving<Value>(_ execution: StepRequest, _ body: () async throws -> Value) async rethrows -> Value {
         guard case .exec = execution.operation.op else { return try await body() }
         let outlook = execution.outlook
         state.withLock { $0.arriving.append(outlook) }
@@ -77,7 +77,7 @@ package final class WaitingSteps: Sendable {
     ///
     /// - Throws: `GivenBack` when the step was given back before that call.
     func queueing<Value: Sendable>(
-        _ execution: Execution, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
+        _ execution: StepRequest, _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
         guard let shunned = execution.shunned, case .exec = execution.operation.op else { return try await body {} }
         let taker = Promise<PeerID>()
@@ -100,8 +100,8 @@ package final class WaitingSteps: Sendable {
         }
     }
 
-    private func add(_ execution: Execution, _ shunned: [PeerID], _ taker: Promise<PeerID>) -> Int {
-        var step = QueueRelief.Step(
+    private func add(_ execution: StepRequest, _ shunned: [PeerID], _ taker: Promise<PeerID>) -> Int {
+        var step = RebalancePolicy.Step(
             number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
             shunned: shunned, outlook: execution.outlook)
         defer { signal.yield() }

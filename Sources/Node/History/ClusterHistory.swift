@@ -34,13 +34,13 @@ package final class ClusterHistory: BuildHistory {
     private let list: ClusterOutlines
     private let copyTurns = Mutex(CopyTurns())
     private let readDocument: DocumentReader
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let logger: Logger
     private let holders = Mutex<[Digest: (size: Int64, holder: PeerID)]>([:])
 
     /// `readDocument` gets the manifests of exported images, wherever in the cluster they were made.
     package init(
-        store: HistoryStore, own: OwnHome, dialer: any PeerDialer, jobs: Jobs, logger: Logger,
+        store: HistoryStore, own: OwnHome, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
         readDocument: @escaping DocumentReader
     ) {
         self.store = store

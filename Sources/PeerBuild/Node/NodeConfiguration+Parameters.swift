@@ -69,7 +69,7 @@ extension NodeConfiguration {
         parameters.keepLocal(cacheMounts: localCacheMounts)
         parameters.sharesPIDNamespace = sharesPIDNamespace
         // As in BuildKit: the containers that need this flag have no /dev/net/tun either.
-        let usesHostNetwork = networkMode == .automatic && sharesPIDNamespace && StepExecutor.isRootless
+        let usesHostNetwork = networkMode == .automatic && sharesPIDNamespace && ContainerExecutor.isRootless
         parameters.networkMode = usesHostNetwork ? .host : networkMode
         parameters.networkRange = networkRange
         parameters.devices = devices

@@ -20,14 +20,14 @@ package struct AssumedRuns {
                 return
             }
         }
-        let descent = Descent(of: vertex, with: record.result, in: solver.live)
+        let descent = LineageGraph(of: vertex, with: record.result, in: solver.live)
         let replaced = Set(descent.contradicts ? [] : descent.ancestors.map(\.id))
         self.init(of: record.lineage, for: id, in: solver, replacing: replaced)
     }
 
     /// Nil if the vertex cannot take a result of that lineage, because its builds rely on other runs.
     ///
-    /// The results of the `replaced` ancestors are about to be replaced by those of the lineage (`Descent`).
+    /// The results of the `replaced` ancestors are about to be replaced by those of the lineage (`LineageGraph`).
     package init?(of lineage: Lineage, for id: VertexID, in solver: Solver, replacing replaced: Set<VertexID> = []) {
         guard let vertex = solver.live[id] else { return nil }
         guard lineage.runs.contains(where: { $0.id != Lineage.Run.deterministic }) else { return }

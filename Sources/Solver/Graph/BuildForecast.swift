@@ -27,7 +27,7 @@ struct BuildForecast: Sendable {
             if case .exec = vertex.vertex.operation.op, steps[vertex.id] == nil {
                 set(vertex.id, Step(seconds: seconds[vertex.id.digest], isSpared: vertex.isReported))
             }
-            let own = steps[vertex.id].map { $0.seconds ?? StepOutlook.unseenSeconds } ?? 0
+            let own = steps[vertex.id].map { $0.seconds ?? DurationEstimate.unseenSeconds } ?? 0
             chains[vertex.id] = own + vertex.consumers.reduce(0) { max($0, chains[$1] ?? 0) }
         }
     }
@@ -37,16 +37,16 @@ struct BuildForecast: Sendable {
 
     /// The step has run for so many seconds.
     mutating func ran(_ id: VertexID, seconds: Double) {
-        if steps[id] != nil { set(id, Step(seconds: StepOutlook.clamped(seconds))) }
+        if steps[id] != nil { set(id, Step(seconds: DurationEstimate.clamped(seconds))) }
     }
 
-    func outlook(of id: VertexID) -> StepOutlook? {
+    func outlook(of id: VertexID) -> DurationEstimate? {
         guard let step = steps[id] else { return nil }
         // Few new steps are as long as their chains allow for: a queue expects a fifth of that.
-        return StepOutlook(
-            seconds: step.seconds ?? StepOutlook.unseenSeconds / 5, chainSeconds: chains[id] ?? 0,
+        return DurationEstimate(
+            seconds: step.seconds ?? DurationEstimate.unseenSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
-            isSmall: knownSeconds + Double(unseen) * Placement.runSecondsDefault <= StepOutlook.smallSecondsMax)
+            isSmall: knownSeconds + Double(unseen) * Placement.runSecondsDefault <= DurationEstimate.smallSecondsMax)
     }
 
     private mutating func set(_ id: VertexID, _ step: Step) {
@@ -59,7 +59,7 @@ struct BuildForecast: Sendable {
 
 extension Solver {
     /// The outlook of a step for the build that needs it soonest; nil for other operations, and before `.expected`.
-    package func outlook(of id: VertexID) -> StepOutlook? {
+    package func outlook(of id: VertexID) -> DurationEstimate? {
         builds(of: id).compactMap { forecasts[$0]?.outlook(of: id) }.max { $0.urgency < $1.urgency }
     }
 }

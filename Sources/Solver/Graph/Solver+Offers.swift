@@ -9,7 +9,7 @@ package import OCI
 /// its inputs stay as they are. A step that is done before its result would be here runs.
 extension Solver {
     /// A spared vertex has no offer: there is nothing to load, and it runs if somebody wants its result all the same.
-    mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: OutsideOffer?, reads: Lineage) {
+    mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: RemoteCacheHit?, reads: Lineage) {
         guard var vertex = live[id], vertex.state == .lookingUp(key) else { return }
         guard !vertex.refusesOffers else { return lookedUp(id, key, nil) }
         vertex.postponeSpeculation()
@@ -127,7 +127,7 @@ extension LiveVertex {
 
     /// Whether running the step takes nothing more than the step: what it reads is there, and what its result grows from
     /// would have to come with the offered result as well.
-    fileprivate func mayRun(insteadOf offer: OutsideOffer, in live: [VertexID: LiveVertex]) -> Bool {
+    fileprivate func mayRun(insteadOf offer: RemoteCacheHit, in live: [VertexID: LiveVertex]) -> Bool {
         switch vertex.operation.op {
         case .exec, .file: break
         default: return false

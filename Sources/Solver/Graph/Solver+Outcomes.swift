@@ -97,7 +97,7 @@ extension Solver {
         let differs = vertex.traced.map { !$0.hasLayers(of: given) } ?? false
         var result = differs && !vertex.shunsRecords ? vertex.rescued ?? given : given
         if !differs { result.holders += (vertex.traced?.holders ?? []).filter { !given.holders.contains($0) } }
-        let descent = Descent(of: vertex, with: result, in: live)
+        let descent = LineageGraph(of: vertex, with: result, in: live)
         if descent.contradicts, !vertex.ignoresCache, !vertex.shunsRecords {
             live[vertex.id]?.shunsRecords = true
             live[vertex.id]?.state = .awaitingInputs

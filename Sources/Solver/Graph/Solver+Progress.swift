@@ -46,7 +46,7 @@ extension Solver {
             return
         }
         guard let terms = definitionTerms(of: vertex) else { return }
-        let key = CacheKeyAlgebra.definitionKey(of: vertex.vertex, inputs: terms)
+        let key = CacheKeyDerivation.definitionKey(of: vertex.vertex, inputs: terms)
         live[id]?.definitionKey = key
         if !vertex.dependsOnContent {
             live[id]?.key = key
@@ -83,7 +83,7 @@ extension Solver {
     /// The terms of the definition key; nil while an input's key is not known, which is demanded then.
     ///
     /// Keys stay known: each input is passed once, however often the vertex is woken.
-    mutating func definitionTerms(of vertex: LiveVertex) -> [CacheKeyAlgebra.InputTerm]? {
+    mutating func definitionTerms(of vertex: LiveVertex) -> [CacheKeyDerivation.InputTerm]? {
         var known = vertex.inputsKeyed
         // Nothing is looked up below a step that ignores the cache until that has run: older results derive from older runs.
         let mustRun = { (input: LiveVertex?) in
@@ -130,7 +130,7 @@ extension Solver {
     }
 
     mutating func keyByContent(_ vertex: LiveVertex) {
-        var terms: [CacheKeyAlgebra.InputTerm] = []
+        var terms: [CacheKeyDerivation.InputTerm] = []
         for (index, dependency) in vertex.dependencies.enumerated() {
             if case .content = dependency {
                 guard let digest = vertex.contentDigests[index] else { return }
@@ -140,7 +140,7 @@ extension Solver {
                 terms.append(.key(key, output: vertex.inputs[index].output))
             }
         }
-        let key = CacheKeyAlgebra.contentKey(of: vertex.vertex, inputs: terms)
+        let key = CacheKeyDerivation.contentKey(of: vertex.vertex, inputs: terms)
         live[vertex.id]?.key = key
         wakeConsumers(of: vertex.id)
         if vertex.ignoresCache {

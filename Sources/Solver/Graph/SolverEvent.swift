@@ -17,10 +17,10 @@ package enum SolverEvent: Sendable {
     case sourceKeyed(VertexID, CacheKey, result: VertexResult?)
     case lookedUp(VertexID, key: CacheKey, record: FoundRecord?)
     /// No node has the record; a cache outside the cluster has the result.
-    case offered(VertexID, key: CacheKey, OutsideOffer)
+    case offered(VertexID, key: CacheKey, RemoteCacheHit)
     /// Nobody has the result; caches outside the cluster have all that is made of it.
     ///
-    /// `reads` as in `OutsideOffer`.
+    /// `reads` as in `RemoteCacheHit`.
     case spared(VertexID, key: CacheKey, reads: Lineage = Lineage())
     /// These keys were refreshed or revoked, here or at another node.
     case invalidated([Invalidation])
@@ -53,7 +53,7 @@ package enum SolverEffect: Hashable, Sendable {
     /// Look the key up here, then at peers.
     case lookUp(VertexID, key: CacheKey)
     /// It was decided whether an offered result is loaded, or its step runs: show the client why.
-    case weighed(VertexID, OutsideOffer)
+    case weighed(VertexID, RemoteCacheHit)
     /// Load the offered result; `.lookedUp` says what came of it.
     case load(VertexID, key: CacheKey)
     /// A run has failed that was to be sooner than an offered result: that one is loaded now, which the client is told.

@@ -141,7 +141,7 @@ package struct VertexFailure: Error, Hashable, Sendable, CustomStringConvertible
     package var exitCode: Int32?
     package var isCancelled: Bool
     /// Only what is the work's own fault fails a build at once; the rest is tried elsewhere.
-    package var blame: Blame
+    package var blame: FailureCause
     /// The input whose content could not be read, if the vertex failed for that before it ran.
     package var unreadInput: Int?
     /// What the vertex was given, for a client that looks into its failure.
@@ -151,7 +151,7 @@ package struct VertexFailure: Error, Hashable, Sendable, CustomStringConvertible
     /// The file action that failed.
     package var action: Int?
 
-    package init(_ message: String, exitCode: Int32? = nil, isCancelled: Bool = false, blame: Blame = .work) {
+    package init(_ message: String, exitCode: Int32? = nil, isCancelled: Bool = false, blame: FailureCause = .work) {
         self.message = message
         self.exitCode = exitCode
         self.isCancelled = isCancelled

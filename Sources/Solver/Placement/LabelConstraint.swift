@@ -51,13 +51,13 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
 
     private var subject: String { key.map { "label \($0)" } ?? "id" }
 
-    private func value(at node: KnownNode) -> String? {
+    private func value(at node: NodeInfo) -> String? {
         guard let key else { return "\(node.peer)" }
         return node.label(key)
     }
 
     /// A missing label counts as empty for `!=` and `~=`.
-    func isSatisfied(by node: KnownNode) -> Bool {
+    func isSatisfied(by node: NodeInfo) -> Bool {
         let actual = value(at: node)
         return switch comparison {
         case .exists: actual != nil
@@ -68,7 +68,7 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
     }
 
     /// Describes what the node has in place of the required value.
-    func mismatch(at node: KnownNode) -> String {
+    func mismatch(at node: NodeInfo) -> String {
         value(at: node).map { "has \(subject)=\($0)" } ?? "has no \(subject)"
     }
 

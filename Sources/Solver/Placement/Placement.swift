@@ -16,7 +16,7 @@ package struct Candidate: Hashable, Sendable {
     package var speed: Double
     /// Whether it holds all of the segment's primary input.
     package var holdsPrimaryInput: Bool
-    /// Whether it has a step in its queue for any free slot that it finds (`QueueRelief`).
+    /// Whether it has a step in its queue for any free slot that it finds (`RebalancePolicy`).
     package var seeksSlots: Bool
     /// Whether the segment would start at once in a spare slot, however many wait.
     package var lendsSlot = false
@@ -69,7 +69,7 @@ package struct RankedCandidate: Hashable, Sendable {
 }
 
 /// How good a node is for new work; a later kind gets some only when there is no earlier one.
-package enum Standing: Int, Hashable, Sendable, CaseIterable, Comparable {
+package enum NodeCondition: Int, Hashable, Sendable, CaseIterable, Comparable {
     case well
     /// It was late lately, or its disk is low.
     case strained
@@ -78,7 +78,7 @@ package enum Standing: Int, Hashable, Sendable, CaseIterable, Comparable {
     /// It said that it cannot run steps; by now it may.
     case unable
 
-    package static func < (left: Standing, right: Standing) -> Bool { left.rawValue < right.rawValue }
+    package static func < (left: NodeCondition, right: NodeCondition) -> Bool { left.rawValue < right.rawValue }
 }
 
 /// Dynamic list scheduling of one segment: locality and load in one unit, seconds; the least wins.
@@ -100,8 +100,8 @@ package enum Placement {
     package static let runSecondsDefault = 2.0
 
     /// The nodes that are asked for work, as groups: one of a later group only when none of an earlier one takes it.
-    package static func groups(_ nodes: [(peer: PeerID, standing: Standing)]) -> [[PeerID]] {
-        Standing.allCases.map { standing in nodes.filter { $0.standing == standing }.map(\.peer) }
+    package static func groups(_ nodes: [(peer: PeerID, standing: NodeCondition)]) -> [[PeerID]] {
+        NodeCondition.allCases.map { standing in nodes.filter { $0.standing == standing }.map(\.peer) }
             .filter { !$0.isEmpty }
     }
 

@@ -32,7 +32,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// Whether the node meets all requirements.
     ///
     /// Its load and health are not considered.
-    package func isSatisfied(by node: KnownNode) -> Bool {
+    package func isSatisfied(by node: NodeInfo) -> Bool {
         !excludedNodes.contains(node.peer) && unmet(by: node).isEmpty
     }
 
@@ -40,7 +40,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     ///
     /// A platform or a network that no suitable node has is not required: a single builder would try the step too, and
     /// many such steps succeed. Emulation is ruled out while a node can take the step natively.
-    package func resolved(among nodes: [KnownNode]) -> PlacementConstraints {
+    package func resolved(among nodes: [NodeInfo]) -> PlacementConstraints {
         guard platform != nil || needsNetwork else { return self }
         // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
         func isOffered(_ constraints: PlacementConstraints) -> Bool {
@@ -63,7 +63,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     ///
     /// The first node is the coordinator, which takes its own steps also while it drains. A missing network is not
     /// waited for: `resolved` drops that requirement.
-    package func canBePlaced(among nodes: [KnownNode]) -> Bool {
+    package func canBePlaced(among nodes: [NodeInfo]) -> Bool {
         var required = self
         required.needsNetwork = false
         return nodes.enumerated().contains { ($0 == 0 || $1.standing != .draining) && required.isSatisfied(by: $1) }
@@ -72,7 +72,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// The architecture of the nodes that run the vertex natively; nil if any node does.
     package var nativeArchitecture: String? {
         platform.map { platform in
-            KnownNode.compatible.first { $0.value == platform.architecture }?.key ?? platform.architecture
+            NodeInfo.compatible.first { $0.value == platform.architecture }?.key ?? platform.architecture
         }
     }
 
@@ -86,7 +86,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// Names the requirements that nodes do not meet and, for each node, why it cannot run the vertex.
     ///
     /// - Returns: nil if no node lacks a capability, so that the requirements are not the cause.
-    package func explanation(among nodes: [KnownNode]) -> String? {
+    package func explanation(among nodes: [NodeInfo]) -> String? {
         var required: [Requirement] = []
         var reasons: [(text: String, names: [String])] = []
         for node in nodes.sorted(by: { $0.name < $1.name }) {
@@ -116,12 +116,12 @@ package struct PlacementConstraints: Hashable, Sendable {
     }
 
     /// Why a node that meets the requirements does not get the vertex.
-    private func state(of node: KnownNode) -> String {
+    private func state(of node: NodeInfo) -> String {
         if excludedNodes.contains(node.peer) { return "has already failed the step" }
         return node.standing == .draining ? "is cordoned or draining" : "cannot run steps"
     }
 
-    private func unmet(by node: KnownNode) -> [Requirement] {
+    private func unmet(by node: NodeInfo) -> [Requirement] {
         var unmet: [Requirement] = []
         if let coordinator, coordinator != node.peer { unmet.append(.coordinator) }
         for name in entitlements where !node.capabilities.entitlements.contains(name) {
@@ -160,7 +160,7 @@ private enum Requirement: Hashable {
         }
     }
 
-    func mismatch(at node: KnownNode) -> String {
+    func mismatch(at node: NodeInfo) -> String {
         switch self {
         case .coordinator: "may not use the client's secrets, because the cluster has no key"
         case .entitlement(let name): "does not allow \(name)"

@@ -75,7 +75,7 @@ package struct PlacementQueue: Sendable {
         /// A segment needs a node.
         case requested(PlacementID, PlacementRequest)
         /// The nodes that are there now: this one, and the members that answer.
-        case surveyed(PlacementID, home: KnownNode, peers: [KnownNode])
+        case surveyed(PlacementID, home: NodeInfo, peers: [NodeInfo])
         /// The offers that came in time.
         case offered(PlacementID, [Candidate])
         /// A placed vertex came back from its node.
@@ -167,7 +167,7 @@ package struct PlacementQueue: Sendable {
     }
 
     /// The offer with what this home has learned: how long the step of that name runs, and how fast downloads are.
-    package func priced(_ offer: OutsideOffer, step name: String) -> OutsideOffer {
+    package func priced(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
         var offer = offer
         offer.bytesPerSecond = downloads.bytesPerSecond
         offer.runSeconds = estimates.known(RunTimeEstimates.coarse(name))
@@ -187,7 +187,7 @@ package struct PlacementQueue: Sendable {
     /// Begins with the first in line.
     private func begin() -> [Effect] { line.first.map { [Effect(placement: $0.id, order: .survey)] } ?? [] }
 
-    private mutating func choose(for id: PlacementID, _ home: KnownNode, _ peers: [KnownNode]) -> [Effect] {
+    private mutating func choose(for id: PlacementID, _ home: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {
         var request = turn(of: id)
         request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) was told twice which nodes are there")

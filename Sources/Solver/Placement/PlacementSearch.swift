@@ -14,7 +14,7 @@ struct PlacementSearch: Sendable {
     private let step: SlotRequest?
     private let home: PeerID
     /// Peers that may have the segment.
-    private let peers: [KnownNode]
+    private let peers: [NodeInfo]
     private let receivers: [PeerID]
     private let runSeconds: Double
     private let layers: [LayerDescriptor]
@@ -30,7 +30,7 @@ struct PlacementSearch: Sendable {
     private var silent: PeerID?
 
     /// `receivers` have a step of this home with the same primary input.
-    init(_ request: PlacementRequest, home: KnownNode, peers: [KnownNode], receivers: [PeerID], runSeconds: Double) {
+    init(_ request: PlacementRequest, home: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
         assignment = request.assignment
         step = request.step
         self.home = home.peer
@@ -43,9 +43,9 @@ struct PlacementSearch: Sendable {
         let begun = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
             .flatMap { $0.standing < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
         begunAt = constraints.coordinator == nil ? begun?.peer : own.first?.peer
-        var eligible: [KnownNode] = []
+        var eligible: [NodeInfo] = []
         if begunAt == nil {
-            let takes = { (node: KnownNode) in node.standing != .draining && constraints.isSatisfied(by: node) }
+            let takes = { (node: NodeInfo) in node.standing != .draining && constraints.isSatisfied(by: node) }
             eligible = Self.weighed(of: peers, for: request, with: receivers) { !$0.isSuspect && takes($0) }
             // The only suitable node may just have missed a probe: trying it is better than failing the build.
             if eligible.isEmpty, own.isEmpty {
@@ -63,14 +63,14 @@ struct PlacementSearch: Sendable {
 
     /// The peers that may have the segment: all with some of its inputs, and others from a place that its key decides.
     private static func weighed(
-        of peers: [KnownNode], for request: PlacementRequest, with receivers: [PeerID],
-        _ isEligible: (KnownNode) -> Bool
-    ) -> [KnownNode] {
+        of peers: [NodeInfo], for request: PlacementRequest, with receivers: [PeerID],
+        _ isEligible: (NodeInfo) -> Bool
+    ) -> [NodeInfo] {
         let assignment = request.assignment
         let near = Array(Set(receivers + (assignment.inputs + assignment.sideInputs).flatMap(\.holders)))
         let draw = assignment.key.digest.bytes.prefix(4).reduce(0) { $0 << 8 | Int($1) }
         let first = draw % max(1, peers.count)
-        var (weighed, counts) = ([KnownNode](), Standing.allCases.map { _ in 0 })
+        var (weighed, counts) = ([NodeInfo](), NodeCondition.allCases.map { _ in 0 })
         for part in [first..<peers.count, 0..<first] {
             for place in part {
                 let (peer, kind) = (peers[place].peer, peers[place].standing.rawValue)
@@ -127,7 +127,7 @@ struct PlacementSearch: Sendable {
     }
 
     /// What gossip says of a peer, as if it were an offer.
-    private func estimate(_ node: KnownNode) -> Candidate {
+    private func estimate(_ node: NodeInfo) -> Candidate {
         let holdsInput = assignment.inputs.first?.holders.contains(node.peer) ?? false
         return Candidate(
             peer: node.peer, slots: node.slots, running: node.running, queued: node.queued,
@@ -136,7 +136,7 @@ struct PlacementSearch: Sendable {
     }
 
     /// A holder of some inputs as if it were idle; nil for other nodes.
-    private func holding(_ node: KnownNode) -> Candidate? {
+    private func holding(_ node: NodeInfo) -> Candidate? {
         let holds = { (input: Assignment.Input) in input.holders.contains(node.peer) }
         guard assignment.inputs.contains(where: holds) || assignment.sideInputs.contains(where: holds) else {
             return nil

@@ -14,7 +14,7 @@ package struct RunTimeEstimates: Sendable {
 
     /// Learns that the step with this name took `duration` seconds; what no step takes, from a peer, is ignored.
     package mutating func record(_ name: String, seconds duration: Double) {
-        guard duration >= 0, duration <= StepOutlook.secondsMax else { return }
+        guard duration >= 0, duration <= DurationEstimate.secondsMax else { return }
         if let known = seconds[name] {
             seconds[name] = known + (duration - known) * Self.newestWeight
             return

@@ -3,7 +3,7 @@ package import ClusterModel
 /// Decides which waiting step of a node starts next.
 ///
 /// - **Order.** The higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
-///   take turns, in which a long chain is ahead by a bounded number (`StepOutlook`), and within a round work of peers goes
+///   take turns, in which a long chain is ahead by a bounded number (`DurationEstimate`), and within a round work of peers goes
 ///   first. The steps of one build start by the length of their chains, then in the order in which they came.
 /// - **Spare slots.** A running step cannot give its slot back. So a small build gets a spare slot while a big one has more
 ///   slots than it, and any build gets one while a less urgent one runs. A step that stays long in a spare slot takes over
@@ -163,7 +163,7 @@ package struct SlotQueue: Sendable {
     ///
     /// `arriving` steps will be in line before it. `isWaiting`: it is in this queue already. Priorities, turns and memory are left out.
     package func expectedWait(
-        of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool = false, at now: MonotonicInstant
+        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false, at now: MonotonicInstant
     ) -> Double {
         var rests = running.values.map { other in
             let (expected, run) = (other.request.outlook?.seconds ?? 0, (now - other.since).inSeconds)
@@ -345,7 +345,7 @@ package struct SlotQueue: Sendable {
         var borrowerSecondsMax: Double
 
         /// Whether it may yield to such a step, whatever that step's build has had here.
-        func mayYield(to other: BuildPriority, _ outlook: StepOutlook?) -> Bool {
+        func mayYield(to other: BuildPriority, _ outlook: DurationEstimate?) -> Bool {
             guard other == priority else { return other > priority }
             return big != nil && outlook?.buildSeconds ?? 0 <= borrowerSecondsMax
         }
@@ -371,7 +371,7 @@ package struct SlotQueue: Sendable {
             return Lender(
                 priority: step.request.priority, big: isBig ? (account.running, used) : nil,
                 borrowerSecondsMax: isCrowded
-                    ? max(StepOutlook.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
+                    ? max(DurationEstimate.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
         }
     }
 }

@@ -25,11 +25,11 @@ package struct SlotRequest: Hashable, Sendable {
     /// Whether no other step may run beside it.
     package var isAlone: Bool
     /// Nil when its home has not said, as older ones do not.
-    package var outlook: StepOutlook?
+    package var outlook: DurationEstimate?
 
     package init(
         build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
-        name: String = "", memoryBytesMax: Int64? = nil, isAlone: Bool = false, outlook: StepOutlook? = nil
+        name: String = "", memoryBytesMax: Int64? = nil, isAlone: Bool = false, outlook: DurationEstimate? = nil
     ) {
         self.build = build
         self.isFromPeer = isFromPeer

@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// A home's side of `QueueRelief`: where a step goes that a node gave back from its queue, and when it has to stay.
+/// A home's side of `RebalancePolicy`: where a step goes that a node gave back from its queue, and when it has to stay.
 package struct StepMoves: Sendable {
     /// Times that a step may be given back; then it keeps its place in a queue.
     package static let movesMax = 32

@@ -5,7 +5,7 @@ struct WaitingOutlooks: Sendable {
     struct Step: Sendable {
         var ticket: SlotQueue.Ticket
         var priority: BuildPriority
-        var outlook: StepOutlook?
+        var outlook: DurationEstimate?
     }
 
     private(set) var steps: [Step] = []
@@ -23,9 +23,9 @@ struct WaitingOutlooks: Sendable {
     /// The seconds until `step` has one of the slots that are busy for `rests` more seconds, the shortest first.
     ///
     /// All steps that are as urgent go before it, also the `arriving` ones. `isWaiting`: it is one of these steps.
-    func wait(of step: StepOutlook, behind arriving: [StepOutlook?], isWaiting: Bool, rests: [Double]) -> Double {
+    func wait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, rests: [Double]) -> Double {
         var (rests, own) = (rests, isWaiting ? step : nil)
-        func seat(_ other: StepOutlook?) {
+        func seat(_ other: DurationEstimate?) {
             guard other?.urgency ?? .infinity >= step.urgency else { return }
             guard own == nil || other != own else { return own = nil }
             rests[0] += Self.seconds(other)
@@ -36,5 +36,5 @@ struct WaitingOutlooks: Sendable {
         return rests[0]
     }
 
-    private static func seconds(_ outlook: StepOutlook?) -> Double { outlook?.seconds ?? Placement.runSecondsDefault }
+    private static func seconds(_ outlook: DurationEstimate?) -> Double { outlook?.seconds ?? Placement.runSecondsDefault }
 }

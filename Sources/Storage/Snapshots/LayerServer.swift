@@ -52,7 +52,7 @@ package struct LayerServer: Sendable {
         _ id: Digest, on stream: any PeerStream, _ heard: @escaping ProgressReport,
         _ counting: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let handoff = Handoff<Outgoing>(capacity: 1)
+        let handoff = BoundedChannel<Outgoing>(capacity: 1)
         let packer = OutgoingPacker(id, of: store)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {

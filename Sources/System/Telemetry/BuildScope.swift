@@ -1,7 +1,7 @@
 /// The build that a task works for.
 ///
 /// Every line of the log names it, and new spans go below its span.
-/// It travels with the task. Work that outlives its caller, or serves many, has to leave it behind (`Jobs` does).
+/// It travels with the task. Work that outlives its caller, or serves many, has to leave it behind (`TaskRegistry` does).
 package struct BuildScope: Sendable {
     @TaskLocal package static var current: BuildScope?
 

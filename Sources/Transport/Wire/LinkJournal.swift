@@ -8,7 +8,7 @@ final class LinkJournal {
     let logger: Logger
     private let clusterName: String
     var counted = LinkCounters()
-    var warnings = CauseLog<Warning>()
+    var warnings = RateLimitedLog<Warning>()
     /// Why the last attempt to connect to each address failed.
     private(set) var dialFailures: [PeerAddress: WireError] = [:]
     /// With more addresses all are forgotten; the next attempts tell again.

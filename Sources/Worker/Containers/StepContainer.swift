@@ -16,17 +16,17 @@ package final class StepContainer: BuildContainer {
 
     /// What there is on this machine for the container.
     struct Parts {
-        let request: StepExecutor.Request
+        let request: ContainerExecutor.Request
         let mounts: StepMounts
         let root: RootedTree
-        var tidying: StepTidying
+        var tidying: StepCleanup
         /// Of the first process; nil before it was started.
         var running: (run: ContainerRun, specification: ContainerSpecification)?
         var processes: [InteractiveProcess] = []
         var count = 0
     }
 
-    private let steps: StepExecutor
+    private let steps: ContainerExecutor
     private let onRelease: @Sendable (StepContainer) -> Void
     private let id: String
     private let platform: Pb_Platform?
@@ -43,7 +43,7 @@ package final class StepContainer: BuildContainer {
     private let accepted: AsyncStream<(agentID: String, socket: FileDescriptor)>.Continuation
 
     init(
-        _ parts: sending Parts, id: String, platform: Pb_Platform?, context: OperationContext, steps: StepExecutor,
+        _ parts: sending Parts, id: String, platform: Pb_Platform?, context: OperationContext, steps: ContainerExecutor,
         cancellation: CancellationSignal, onRelease: @escaping @Sendable (StepContainer) -> Void
     ) {
         self.cancellation = cancellation

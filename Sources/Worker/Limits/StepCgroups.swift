@@ -55,11 +55,11 @@ final class StepCgroups: Sendable {
     @discardableResult
     private static func limitMemory(of groups: ControlGroups, to bytes: Int64?) -> Bool {
         let file = groups.file(ControlGroups.isUnified ? "memory.max" : "memory.limit_in_bytes", of: "memory")
-        return bytes.map { StepPlace.write(["\($0)"], to: file) } ?? true
+        return bytes.map { StepCgroup.write(["\($0)"], to: file) } ?? true
     }
 
     @discardableResult
     private static func limitPids(of groups: ControlGroups, to count: Int64?) -> Bool {
-        count.map { StepPlace.write(["\($0)"], to: groups.file("pids.max", of: "pids")) } ?? true
+        count.map { StepCgroup.write(["\($0)"], to: groups.file("pids.max", of: "pids")) } ?? true
     }
 }

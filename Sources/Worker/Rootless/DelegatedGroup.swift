@@ -18,11 +18,11 @@ enum DelegatedGroup {
         // With others in it, such as a shell, the group is theirs as well.
         guard members.contains("\(getpid())"), members.allSatisfy(isOurs),
             ["/node", "/steps"].allSatisfy({ mkdir(directory + $0, 0o755) == 0 || errno == EEXIST }),
-            StepPlace.write(members.map(String.init), to: directory + "/node/cgroup.procs")
+            StepCgroup.write(members.map(String.init), to: directory + "/node/cgroup.procs")
         else { return nil }
         for group in [directory, directory + "/steps"] {
             for controller in ["memory", "cpu", "cpuset", "pids"] {
-                _ = StepPlace.write(["+" + controller], to: group + "/cgroup.subtree_control")
+                _ = StepCgroup.write(["+" + controller], to: group + "/cgroup.subtree_control")
             }
         }
         return path + "/steps"
@@ -36,10 +36,10 @@ enum DelegatedGroup {
     }
 
     /// Makes the group of a step; the place has none where the node has none, or the step asks for another parent.
-    static func place(_ groups: ControlGroups) -> StepPlace {
+    static func place(_ groups: ControlGroups) -> StepCgroup {
         let directory = ControlGroups.root + groups.path
-        guard contains(groups), mkdir(directory, 0o755) == 0 || errno == EEXIST else { return StepPlace() }
-        return StepPlace(group: try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY))
+        guard contains(groups), mkdir(directory, 0o755) == 0 || errno == EEXIST else { return StepCgroup() }
+        return StepCgroup(group: try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY))
     }
 
     static func contains(_ groups: ControlGroups) -> Bool { steps.map { groups.path.hasPrefix($0 + "/") } ?? false }

@@ -23,7 +23,7 @@ struct ContainerRun {
     var id: String
     var groups: ControlGroups
     /// Where the runtime starts; nil when it makes the groups itself.
-    var place: StepPlace?
+    var place: StepCgroup?
     /// Mounts to keep from the runtime; nil when there is nothing to hide.
     var hiddenMounts: [String]?
     /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.

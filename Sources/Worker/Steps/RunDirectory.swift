@@ -10,7 +10,7 @@ struct RunDirectory {
     /// Where the runtime keeps its state.
     var runtimeState: String { "\(path)/state" }
 
-    private let warden = StepWarden()
+    private let warden = OrphanReaper()
 
     /// In the directory of a step: the path of its control groups.
     static let groupFile = "cgroup"

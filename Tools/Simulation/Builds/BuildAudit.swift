@@ -139,7 +139,7 @@ final class BuildAudit {
         let assignment = run.first.assignment
         guard case .queued(let since) = run.phase, isLong(since), assignment.excluded.count < StepMoves.failuresMax
         else { return }
-        let layers = QueueRelief.Step(number: 0, since: since, inputs: assignment.inputs).layers
+        let layers = RebalancePolicy.Step(number: 0, since: since, inputs: assignment.inputs).layers
         let whole = layers.totalBytes
         let shunned = run.first.shunned ?? assignment.excluded
         for node in idle where !shunned.contains(node.id) {

@@ -2,7 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import Solver
 
-/// A node as an arbiter: it stands in for `ClaimBoard`.
+/// A node as an arbiter: it stands in for `ClaimServer`.
 final class SimulatedClaims {
     var arbiter = ClaimArbiter()
     var isDeaf = false

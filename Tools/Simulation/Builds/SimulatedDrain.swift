@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import GarbageCollection
 internal import Solver
 
-/// A node's way out of the cluster: it stands in for `NodeDrain`, `CopyGiver` and `CopyTaker`, and stops the node at its end.
+/// A node's way out of the cluster: it stands in for `NodeDrain`, `Replicator` and `ReplicaReceiver`, and stops the node at its end.
 final class SimulatedDrain {
     /// As `NodeParameters` and `NodeDrain` have them.
     private static let limit = Duration.seconds(60)
@@ -11,8 +11,8 @@ final class SimulatedDrain {
 
     private unowned let node: SimulatedNode
     private let began: MonotonicInstant
-    private var course = DrainCourse(limit: limit)
-    private var plan = CopyPlan([], copies: 1, among: [])
+    private var course = DrainState(limit: limit)
+    private var plan = ReplicationPlan([], copies: 1, among: [])
     private var keepers: [CacheKey: PeerID] = [:]
     private var isCopying = false
     private var world: BuildWorld { node.world }
@@ -26,7 +26,7 @@ final class SimulatedDrain {
     }
 
     private func look() {
-        var sight = DrainCourse.Sight()
+        var sight = DrainState.Sight()
         (sight.builds, sight.steps) = (node.home.builds.count, node.executor.stepCount)
         (sight.made, sight.hasTakers, sight.isCopying) = (node.store.made, !takers.isEmpty, isCopying)
         for order in course.orders(for: sight, after: world.now - began) {
@@ -51,11 +51,11 @@ final class SimulatedDrain {
         let results = node.store.results.filter { keepers[$0.canonicalKey].map(takers.contains) != true }
         let wanted = results.map { record in
             let layers = record.result.layers
-            return CopyPlan.Wanted(
+            return ReplicationPlan.Wanted(
                 anchor: layers[min(1, layers.count - 1)].id,
                 hinted: world.announced[record.canonicalKey]?.map(\.node) ?? [])
         }
-        plan = CopyPlan(wanted, copies: 1, among: takers)
+        plan = ReplicationPlan(wanted, copies: 1, among: takers)
         isCopying = true
         giveRound(of: results)
     }

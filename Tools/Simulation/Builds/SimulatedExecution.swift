@@ -26,8 +26,8 @@ final class SimulatedExecution {
     let home: PeerID
     /// Nodes that it must not be given back for; nil when it has to stay.
     let shunned: [PeerID]?
-    var outlook: StepOutlook?
-    var course = StepCourse()
+    var outlook: DurationEstimate?
+    var course = ExecutionState()
     /// Tells the home; nil once that was done, or the home wants it no more.
     var answer: ((Outcome) -> Void)?
     /// The claim that it waits with.
@@ -61,7 +61,7 @@ final class SimulatedRun {
     let since: MonotonicInstant
     /// Executions on this node that came later and were granted the key too.
     var joiners: [SimulatedExecution] = []
-    var audience = StepAudience()
+    var audience = StepSubscribers()
     /// Nil for a run that nobody can join.
     var claims: [SimulatedClaim]?
     /// All nodes that were asked for its key.

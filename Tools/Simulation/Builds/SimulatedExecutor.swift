@@ -5,7 +5,7 @@ internal import Solver
 
 /// What a node does with a vertex: own record, claim, inputs, slot, run, record.
 ///
-/// It stands in for `Executor`, `SharedRun` and `ClaimKeeping`.
+/// It stands in for `Executor`, `SharedRun` and `ClaimRenewal`.
 final class SimulatedExecutor {
     /// As `OrphanedRuns` has it.
     private static let graceTime = Duration.seconds(120)
@@ -15,7 +15,7 @@ final class SimulatedExecutor {
     /// The runs that others can join.
     private var claimed: [CacheKey: SimulatedRun] = [:]
     /// The outlook of each step that fetches its inputs.
-    private(set) var arriving: [StepOutlook?] = [] { didSet { node.arrivingCount = arriving.count } }
+    private(set) var arriving: [DurationEstimate?] = [] { didSet { node.arrivingCount = arriving.count } }
     /// When the last step came, or got its claim.
     private(set) var begunAt = MonotonicInstant.zero
     /// Executions whose homes have no answer yet.
@@ -56,7 +56,7 @@ final class SimulatedExecutor {
         withdraw(execution, isLost: false)
     }
 
-    private func advance(_ execution: SimulatedExecution, _ event: StepCourse.Event) {
+    private func advance(_ execution: SimulatedExecution, _ event: ExecutionState.Event) {
         guard execution.answer != nil else { return }
         let key = execution.assignment.key
         switch execution.course.handle(event) {
@@ -110,7 +110,7 @@ final class SimulatedExecutor {
         follow(seat.run.audience.leave(seat.number, isLost: isLost && seat.run.claims != nil), of: seat.run)
     }
 
-    private func follow(_ effect: StepAudience.Effect, of run: SimulatedRun) {
+    private func follow(_ effect: StepSubscribers.Effect, of run: SimulatedRun) {
         switch effect {
         case .goOn: break
         case .goOnAlone(let vigil): node.after(Self.graceTime) { self.follow(run.audience.giveUp(vigil), of: run) }
@@ -219,7 +219,7 @@ final class SimulatedExecutor {
         for joiner in run.joiners {
             if let record = outcome?.record { answer(joiner, .merged(record)) }
             leave(joiner, isLost: false)
-            joiner.course = StepCourse()
+            joiner.course = ExecutionState()
             advance(joiner, .begun)
         }
         for claim in run.claims ?? [] { claim.end(with: outcome?.record.map { .record($0) }) }

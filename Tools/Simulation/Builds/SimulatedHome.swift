@@ -4,7 +4,7 @@ internal import LLB
 internal import OCI
 internal import Solver
 
-/// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `Placer`, `StepTimes` and `Dispatcher`.
+/// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `SchedulerShell`, `StepTimes` and `Dispatcher`.
 final class SimulatedHome {
     /// The work on a vertex, until it is stopped.
     private final class Job {
@@ -25,7 +25,7 @@ final class SimulatedHome {
     private var jobs: [VertexID: Job] = [:]
     private var placements: PlacementQueue
     private var placing: [PlacementID: (PeerID?) -> Void] = [:]
-    private var keepers = TimeKeepers()
+    private var keepers = EstimateOwners()
     private var placementCount = 0
     private var world: BuildWorld { node.world }
 
@@ -58,7 +58,7 @@ final class SimulatedHome {
     func learn(_ name: String, seconds: Double) {
         guard world.settings.placement == .scored else { return }
         decide(.ran(name, seconds: seconds))
-        let keeper = TimeKeepers.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map {
+        let keeper = EstimateOwners.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map {
             world[$0]
         }
         if let keeper, keeper !== node, node.reaches(keeper) { keeper.home.decide(.ran(name, seconds: seconds)) }
@@ -87,7 +87,7 @@ final class SimulatedHome {
     private func carryOut(_ effect: SolverEffect) {
         switch effect {
         case .keySource(let id):
-            let key = CacheKeyAlgebra.sourceKey(kind: "image", identity: [id.digest.hex])
+            let key = CacheKeyDerivation.sourceKey(kind: "image", identity: [id.digest.hex])
             start(id) { _, report in report(.sourceKeyed(id, key, result: nil)) }
         case .lookUp(let id, let key):
             start(id) { _, report in self.find(key) { report(.lookedUp(id, key: key, record: $0)) } }

@@ -33,7 +33,7 @@ final class SimulatedNode {
     private(set) var disturbedUntil = MonotonicInstant(nanoseconds: -1)
     /// The other nodes that it believes to be there, by id, and the same with the loads that it heard last.
     private(set) var peers: [PeerID] = []
-    private(set) var known: [KnownNode] = []
+    private(set) var known: [NodeInfo] = []
 
     init(number: Int, in world: BuildWorld) {
         self.world = world
@@ -45,8 +45,8 @@ final class SimulatedNode {
     var number: Int { Int(id.rawValue) - 1 }
 
     /// As it would describe itself in gossip.
-    var described: KnownNode {
-        KnownNode(
+    var described: NodeInfo {
+        NodeInfo(
             peer: id, standing: drain != nil ? .draining : refusesSteps ? .unable : .well, slots: world.settings.slots,
             running: load.running,
             queued: load.queued)

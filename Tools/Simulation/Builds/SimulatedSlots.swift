@@ -1,16 +1,16 @@
 internal import ClusterModel
 internal import Solver
 
-/// The slots of a node and its queue: it stands in for `Slots`, `WaitingSteps` and `QueueScout`.
+/// The slots of a node and its queue: it stands in for `Slots`, `WaitingSteps` and `Rebalancer`.
 ///
 /// The node has a processor for each slot. Steps in spare slots bring none: all steps slow down alike while those run.
 final class SimulatedSlots {
     private unowned let node: SimulatedNode
     private var queue: SlotQueue
-    private var relief: QueueRelief
+    private var relief: RebalancePolicy
     /// The oldest first.
     private(set) var waiting: [SimulatedRun] = []
-    private var movable: [QueueRelief.Step] = []
+    private var movable: [RebalancePolicy.Step] = []
     private var isScouting = false
     private var wakeAt: MonotonicInstant?
     /// The steps that run, with the work that each had left at `countedAt`.
@@ -24,12 +24,12 @@ final class SimulatedSlots {
         self.node = node
         let slots = node.world.settings.slots
         queue = SlotQueue(slots: slots, spareSlots: SlotQueue.spareSlots(beside: slots), waitingMax: .max)
-        relief = QueueRelief(node: node.id)
+        relief = RebalancePolicy(node: node.id)
     }
 
     func wouldLend(to step: SlotRequest) -> Bool { queue.wouldLend(to: step, at: world.now) }
 
-    func expectedWait(of step: StepOutlook, isWaiting: Bool) -> Double {
+    func expectedWait(of step: DurationEstimate, isWaiting: Bool) -> Double {
         queue.expectedWait(of: step, behind: node.executor.arriving, isWaiting: isWaiting, at: world.now)
     }
 
@@ -39,7 +39,7 @@ final class SimulatedSlots {
         waiting.append(run)
         if let shunned = execution.shunned, world.settings.movesSteps {
             movable.append(
-                QueueRelief.Step(
+                RebalancePolicy.Step(
                     number: run.number, since: world.now, inputs: execution.assignment.inputs, shunned: shunned,
                     outlook: execution.outlook))
             node.seeksSlotsFrom = min(node.seeksSlotsFrom, movable[movable.count - 1].goesAnywhereFrom)
@@ -98,10 +98,10 @@ final class SimulatedSlots {
 
     private func scoutLater() {
         isScouting = !movable.isEmpty
-        if isScouting { node.after(QueueRelief.period) { [self] in scout(.due(movable, peers: node.known)) } }
+        if isScouting { node.after(RebalancePolicy.period) { [self] in scout(.due(movable, peers: node.known)) } }
     }
 
-    private func scout(_ event: QueueRelief.Event) {
+    private func scout(_ event: RebalancePolicy.Event) {
         for effect in relief.handle(event, at: world.now) {
             switch effect {
             case .giveBack(let number, let free):
@@ -109,7 +109,7 @@ final class SimulatedSlots {
                 world.outcome.moves += 1
                 node.executor.end(run, .givenBack(for: free))
             case .ask(let question):
-                return node.offers(question, isWaiting: true, within: QueueRelief.answerLimit) {
+                return node.offers(question, isWaiting: true, within: RebalancePolicy.answerLimit) {
                     self.scout(.offered($0))
                 }
             }

@@ -5,7 +5,7 @@ internal import OCI
 internal import Interfaces
 internal import Solver
 
-/// The layers and records of a node: it stands in for `RecordIndex`, `LayerFetcher` and `DiskKeeper`.
+/// The layers and records of a node: it stands in for `RecordIndex`, `LayerFetcher` and `GarbageCollector`.
 ///
 /// A link carries one layer at a time in each direction. A step gets the whole of each input, and nothing ahead of time.
 final class SimulatedStore {
@@ -168,14 +168,14 @@ final class SimulatedStore {
 
     // MARK: Collection
 
-    /// Removes what `PlanSearch` finds; false when the bytes do not fit even then.
+    /// Removes what `EvictionPlanner` finds; false when the bytes do not fit even then.
     func makeRoom(for bytes: Int64) -> Bool {
         guard let capacity else { return true }
         let limits = DiskLimits()
         let free = capacity - total
         if limits.ceiling(on: capacity, share: capacity).admits(bytes, total: total, free: free) { return true }
         let report = DiskUsageReport(records: usage(), freeBytes: free, diskBytes: capacity)
-        var search = PlanSearch(report, limits, for: bytes, isUrgent: bytes > free, now: world.now.nanoseconds)
+        var search = EvictionPlanner(report, limits, for: bytes, isUrgent: bytes > free, now: world.now.nanoseconds)
         while let step = try? search.next() {
             switch step {
             case .ask(let things): search.answered(things, promised: Set(things.filter(isPromised).map(\.id)))
@@ -213,7 +213,7 @@ final class SimulatedStore {
             usage.parents = layer.parent.map { ["\($0)"] } ?? []
             usage.isInUse = used.contains(number) || held.leasedUntil > world.now
             let holders = node.peers.filter { world[$0].store.holds(number: number) }
-            usage.keepers = CopyOrder.keepers(of: held.id, among: Set(holders), before: node.id)
+            usage.keepers = ReplicaRanking.keepers(of: held.id, among: Set(holders), before: node.id)
             return usage
         }
     }

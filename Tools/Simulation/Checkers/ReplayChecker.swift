@@ -17,7 +17,7 @@ package struct ReplayChecker: Sendable {
         self.answerExcess = answerExcess
     }
 
-    private struct Standing: Equatable {
+    private struct NodeCondition: Equatable {
         var id: PeerID
         var bootID: UInt64
         var incarnation: UInt32
@@ -53,9 +53,9 @@ package struct ReplayChecker: Sendable {
     /// IP and UDP headers and the seal.
     private static let datagramOverhead = 72
 
-    private static func standings(_ membership: Membership) -> [Standing] {
+    private static func standings(_ membership: Membership) -> [NodeCondition] {
         membership.members.map {
-            Standing(id: $0.id, bootID: $0.bootID, incarnation: $0.incarnation, state: $0.state)
+            NodeCondition(id: $0.id, bootID: $0.bootID, incarnation: $0.incarnation, state: $0.state)
         }
     }
 }

@@ -23,7 +23,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     /// Nil where there are only the builds of this server.
     let cluster: (any ClusterBuilds)?
     let live: (any LiveCluster)?
-    let door: ClientDoor
+    let door: AdmissionGate
     let shutdown: ServerShutdown
 
     private var running: any RunningBuilds { cluster ?? own }
@@ -64,7 +64,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext
     ) async throws {
         try await cancelledByClient(context, shutdown) {
-            var course = AttachCourse(wasRunning: request.wasRunning)
+            var course = AttachState(wasRunning: request.wasRunning)
             var refusals = 0
             let start = ContinuousClock.now
             while true {
@@ -92,7 +92,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_CancelRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_CancelResponse {
         try await cancelledByClient(context, shutdown) {
-            var course = AttachCourse(wasRunning: false)
+            var course = AttachState(wasRunning: false)
             let start = ContinuousClock.now
             while true {
                 let (sight, record) = try await look(at: request.ref)
@@ -103,7 +103,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 }
                 switch course.next(sight, now: .now - start) {
                 case .follow:
-                    guard .now - start < AttachCourse.movingPatience + Self.endingPatience else {
+                    guard .now - start < AttachState.movingPatience + Self.endingPatience else {
                         throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) still runs; try again")
                     }
                     // Each time: the build may have moved, and its earlier home may be back.
@@ -122,7 +122,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     /// What the live nodes know of a build; the record is empty when that is nothing.
-    private func look(at reference: String) async throws -> (AttachCourse.Sight, Moby_Buildkit_V1_BuildHistoryRecord) {
+    private func look(at reference: String) async throws -> (AttachState.Sight, Moby_Buildkit_V1_BuildHistoryRecord) {
         guard HistoryEntry.isReference(reference), !reference.isEmpty else {
             throw RPCError(
                 code: .invalidArgument,
@@ -190,7 +190,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     private static func loss(of reference: String) -> String {
-        "the home of build \(reference) is gone; waiting \(AttachCourse.movingPatience.components.seconds) s at most "
+        "the home of build \(reference) is gone; waiting \(AttachState.movingPatience.components.seconds) s at most "
             + "for its client to go on at another node"
     }
 

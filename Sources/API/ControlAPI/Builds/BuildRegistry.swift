@@ -18,7 +18,7 @@ final class BuildRegistry: Sendable {
     private static let cancelledMax = 256
 
     private let cancelled = Mutex<[String]>([])
-    private let builds = Arrivals<ActiveBuild>()
+    private let builds = AwaitableRegistry<ActiveBuild>()
     /// Ended builds in the order in which they ended, each with the time until which it is kept.
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
     private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation

@@ -56,7 +56,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         _ = try UsageFilter.readUsage(policy.filters)
         return StreamingServerResponse { writer in
             let report = try await BuildFailure.translated { try await cache.diskUsage() }
-            var plan = CollectionPlan(report, now: Self.now())
+            var plan = GCPlan(report, now: Self.now())
             try plan.apply(policy)
             guard !plan.removals.isEmpty else { return [:] }
             try await BuildFailure.translated { [removals = plan.removals] in

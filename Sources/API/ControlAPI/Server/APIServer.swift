@@ -43,7 +43,7 @@ package final class APIServer: Sendable {
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        live: (any LiveCluster)? = nil, door: ClientDoor = ClientDoor(), telemetry: APITelemetry = APITelemetry(),
+        live: (any LiveCluster)? = nil, door: AdmissionGate = AdmissionGate(), telemetry: APITelemetry = APITelemetry(),
         isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }

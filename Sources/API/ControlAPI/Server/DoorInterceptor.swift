@@ -11,7 +11,7 @@ struct DoorInterceptor: ServerInterceptor {
     /// The calls with which clients begin.
     private static let methods: Set<String> = ["Info", "ListWorkers", "Solve", "Status"]
 
-    let door: ClientDoor
+    let door: AdmissionGate
 
     func intercept<Input: Sendable, Output: Sendable>(
         request: StreamingServerRequest<Input>, context: ServerContext,

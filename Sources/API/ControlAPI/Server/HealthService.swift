@@ -13,7 +13,7 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
     /// Between two looks at the door for a client that watches.
     private static let watchPeriod = Duration.milliseconds(250)
 
-    var door = ClientDoor()
+    var door = AdmissionGate()
     var isJoining: @Sendable () -> Bool = { false }
 
     private var status: Grpc_Health_V1_HealthCheckResponse.ServingStatus {

@@ -13,8 +13,8 @@ final class AgentConnection: ByteDuplex {
     /// Largest piece sent, as BuildKit's own forwarder has it.
     private static let pieceBytesMax = 32 << 10
 
-    private let incoming = Handoff<[UInt8]>(capacity: piecesMax)
-    private let outgoing = Handoff<[UInt8]>(capacity: piecesMax)
+    private let incoming = BoundedChannel<[UInt8]>(capacity: piecesMax)
+    private let outgoing = BoundedChannel<[UInt8]>(capacity: piecesMax)
     private let closed = Promise<Void>()
 
     func read() async throws -> [UInt8]? { try await incoming.next() }

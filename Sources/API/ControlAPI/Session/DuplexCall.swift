@@ -15,7 +15,7 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
 
     private let writer: RPCWriter<Request>
     /// What the other side sends; only one task may read it.
-    let answers: Handoff<Response>
+    let answers: BoundedChannel<Response>
 
     /// Writes a message, waiting while the other side is slower.
     ///
@@ -39,7 +39,7 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
         _ method: MethodDescriptor, on session: TunneledSession, metadata: Metadata = [:], needsStatus: Bool = true,
         _ body: @escaping @Sendable (DuplexCall) async throws -> Value
     ) async throws -> Value {
-        let answers = Handoff<Response>(capacity: answersWaitingMax)
+        let answers = BoundedChannel<Response>(capacity: answersWaitingMax)
         let outcome = Promise<Value>()
         let request = StreamingClientRequest<Request>(metadata: metadata) { writer in
             // Nobody reads after the body: what still comes is dropped, and must not hold the response up.

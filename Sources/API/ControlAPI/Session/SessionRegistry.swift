@@ -6,7 +6,7 @@ final class SessionRegistry: Sendable {
     /// How long a build waits for the session that it names.
     static let patience = Duration.seconds(5)
 
-    private let sessions = Arrivals<TunneledSession>()
+    private let sessions = AwaitableRegistry<TunneledSession>()
 
     /// Makes a session known; an id that is in use is refused.
     func register(_ session: TunneledSession) throws(RPCError) {

@@ -21,7 +21,7 @@ enum StatusStream {
 
     /// Gives the events to `send` in batches, and at last the ends of vertices that have none.
     static func write(_ events: AsyncStream<BuildEvent>, send: ([BuildEvent]) async throws -> Void) async throws {
-        let queue = Handoff<BuildEvent>(capacity: waitingMax)
+        let queue = BoundedChannel<BuildEvent>(capacity: waitingMax)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 for await event in events { try await queue.send(event) }

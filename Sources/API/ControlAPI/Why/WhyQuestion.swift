@@ -46,7 +46,7 @@ package struct WhyQuestion: Sendable {
     private struct Record {
         let entry: HistoryEntry
         let blob: Digest
-        let likeness: BuildLikeness
+        let likeness: BuildFingerprint
         let arguments: [String: String?]
     }
 
@@ -135,7 +135,7 @@ package struct WhyQuestion: Sendable {
         guard let message = try? Moby_Buildkit_V1_BuildHistoryRecord(serializedBytes: entry.document),
             let words = message.exporterResponse[RecordedInputs.key]?.split(separator: " ").map(String.init),
             let blob = words.first.flatMap({ Digest($0) }),
-            let likeness = BuildLikeness(words: Array(words.dropFirst()))
+            let likeness = BuildFingerprint(words: Array(words.dropFirst()))
         else { return nil }
         var arguments: [String: String?] = [:]
         for (option, value) in message.frontendAttrs where option.hasPrefix("build-arg:") {

@@ -32,7 +32,7 @@ package actor CacheMapShell {
     private var clusterSize = 1
     private var questions: HaveQuestions
     private let cluster: ClusterShell
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let savePath: String
     private let logger: Logger
     private let origin: ContinuousClock.Instant
@@ -44,7 +44,7 @@ package actor CacheMapShell {
 
     package init(
         exchange: MapExchange, makeExchange: @escaping ExchangeMaker, questions: HaveQuestions, cluster: ClusterShell,
-        jobs: Jobs, savePath: String,
+        jobs: TaskRegistry, savePath: String,
         origin: ContinuousClock.Instant, logger: Logger, loadChanged: @escaping @Sendable () async -> Void
     ) {
         self.exchange = exchange

@@ -53,10 +53,10 @@ package actor ClusterShell: PeerDialer {
     private let logger: Logger
     private var listener: Listener?
     private let (news, newsFeed) = AsyncStream.makeStream(of: News.self, bufferingPolicy: .bufferingOldest(newsMax))
-    private var causes = CauseLog<Cause>()
+    private var causes = RateLimitedLog<Cause>()
     /// What was noticed and is shown until it is over.
-    private enum Standing: Int { case identity, address, blocked }
-    private var standing: [Standing: String] = [:]
+    private enum NodeCondition: Int { case identity, address, blocked }
+    private var standing: [NodeCondition: String] = [:]
     private let view = Mutex(KnownMembers())
     private let draining = Mutex(false)
     private let stalled = Mutex(StalledPeers())
@@ -109,7 +109,7 @@ package actor ClusterShell: PeerDialer {
     package func setLoad(_ load: LoadRecord) { handle(.loadChanged(load)) }
 
     /// Gossips how many cache keys and bytes this node holds.
-    package func setHoldings(_ holdings: Holdings) { handle(.holdingsChanged(holdings)) }
+    package func setHoldings(_ holdings: CacheSummary) { handle(.holdingsChanged(holdings)) }
 
     /// What the protocol has done and met so far.
     package var counters: GossipCounters { state.report }

@@ -42,7 +42,7 @@ package actor KeyShell {
     /// Peers that wait for this node's ring, while an event of theirs is handled.
     private var answers: [UInt64: ClusterKeyRing] = [:]
     private var isOver = false
-    private var causes = CauseLog<Cause>()
+    private var causes = RateLimitedLog<Cause>()
     /// Operators that wait, by the token of their order.
     private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
 

@@ -7,7 +7,7 @@ struct MapNoticeLog: Sendable {
     private enum Cause: Hashable { case malformed, refused, damaged, unreliable }
 
     private let logger: Logger
-    private var causes = CauseLog<Cause>()
+    private var causes = RateLimitedLog<Cause>()
 
     init(logger: Logger) { self.logger = logger }
 

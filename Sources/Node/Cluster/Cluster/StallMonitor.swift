@@ -31,14 +31,14 @@ package actor StallMonitor {
 
     private let cluster: ClusterShell
     private let links: PeerLinks
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let logger: Logger
     private var diagnosed: Set<PeerID> = []
     private var isCheckingOwnSide = false
     private var isRechecking = false
     private var nextRecheck = ContinuousClock.now
 
-    package init(cluster: ClusterShell, links: PeerLinks, jobs: Jobs, logger: Logger) {
+    package init(cluster: ClusterShell, links: PeerLinks, jobs: TaskRegistry, logger: Logger) {
         self.cluster = cluster
         self.links = links
         self.jobs = jobs

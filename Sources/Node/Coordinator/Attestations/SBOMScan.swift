@@ -10,7 +10,7 @@ internal import Telemetry
 /// Gives results the SBOMs that their build asks for, each made by a step of the build.
 struct SBOMScan: Sendable {
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
 
     /// The result with an SBOM of each tree that has something in it; one that has an SBOM stays as it is.
     ///

@@ -17,7 +17,7 @@ struct StatementReader: Sendable {
     private static let provenance = "https://slsa.dev/provenance/"
 
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
 
     /// The trees with what the result states about them.
     func add(_ result: BuildResult, to trees: [Build.Tree]) async throws -> [Build.Tree] {

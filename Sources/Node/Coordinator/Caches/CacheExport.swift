@@ -12,7 +12,7 @@ internal import Solver
 /// Gives a build's results to others: as a cache beside the image (`--cache-to`), or as records in it.
 struct CacheExport: Sendable {
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
     let keys: VertexKeys
 
     /// A vertex with its keys and, if it is to be exported, its result.
@@ -65,7 +65,7 @@ struct CacheExport: Sendable {
         let writer = try destination.open()
         let preparing = "preparing build cache for export"
         progress(preparing, "", 0, 0, false)
-        let held = HeldLayers(node.snapshots)
+        let held = LayerPins(node.snapshots)
         defer { held.release() }
         var entries = try await entries(of: trees, everything: destination.hasEverything, in: held)
         if let compression = destination.forcedCompression {
@@ -136,7 +136,7 @@ struct CacheExport: Sendable {
 
     /// Brings results here whose layers have to be packed anew; one that does not come is left out.
     private func load(
-        _ entries: inout [Entry], unless compression: LayerCompression, in held: HeldLayers,
+        _ entries: inout [Entry], unless compression: LayerCompression, in held: LayerPins,
         _ progress: @escaping OperationContext.Progress
     ) async {
         for index in entries.indices {
@@ -166,7 +166,7 @@ struct CacheExport: Sendable {
         let image = tree.tree.chain.layers.map(\.id)
         // The image may be made and pushed elsewhere: its layers stay where they are. What steps read of each other comes
         // here, so that the records are the same at each node, and with them the image.
-        let held = HeldLayers(node.snapshots)
+        let held = LayerPins(node.snapshots)
         defer { held.release() }
         let entries = try await entries(of: [tree], everything: false, in: held)
         var config = draft(entries) { $0.layers.map(\.id) }.config
@@ -183,7 +183,7 @@ struct CacheExport: Sendable {
     // MARK: The graph
 
     /// The vertices that the trees come from, inputs first; what they read of each other is brought here.
-    private func entries(of trees: [Build.Tree], everything: Bool, in held: HeldLayers) async throws -> [Entry] {
+    private func entries(of trees: [Build.Tree], everything: Bool, in held: LayerPins) async throws -> [Entry] {
         var views: [VertexID: Solver.View] = [:]
         var order: [VertexID] = []
         for tree in trees {

@@ -6,12 +6,12 @@ internal import Interfaces
 /// All that a build has to leave in caches outside the cluster: each `--cache-to`, in their order.
 struct CacheExports: Sendable {
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
     let keys: VertexKeys
     private let destinations: [CacheDestination]
 
     /// Checks what the client wants, before anything runs for it.
-    init(build: Build, node: HomeParts, keys: VertexKeys) throws {
+    init(build: Build, node: Coordinator, keys: VertexKeys) throws {
         self.build = build
         self.node = node
         self.keys = keys
@@ -70,7 +70,7 @@ struct CacheExports: Sendable {
     private func run(_ destination: CacheDestination, _ result: BuildResult) async throws -> [String: String] {
         try await build.progress.around(destination.title) { vertex in
             try await DamagedData.retrying { isRetry in
-                let held = HeldLayers(node.snapshots)
+                let held = LayerPins(node.snapshots)
                 defer { held.release() }
                 var trees = try await build.trees(of: result)
                 // Replaces the layers that were quarantined, which would otherwise be left out.

@@ -89,7 +89,7 @@ actor CacheImports {
     /// What builds want, as it was found last, and after which requests and failures that was.
     private var wanted: (requests: Int, failures: Int, vertices: Set<VertexID>)?
 
-    init(_ places: [Place], keys: VertexKeys, node: HomeParts, progress: BuildProgress) {
+    init(_ places: [Place], keys: VertexKeys, node: Coordinator, progress: BuildProgress) {
         self.places = places
         self.keys = keys
         (loader, fetcher, invalidations) = (node.pushes.push.loader, node.fetcher, node.solver.records.invalidations)
@@ -130,7 +130,7 @@ actor CacheImports {
     /// derive from a step that was refreshed since, or if `admits` refuses their runs.
     func offer(
         _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool
-    ) async -> OutsideOffer? {
+    ) async -> RemoteCacheHit? {
         guard let wanted = lineage.last, !wanted.inputs.isEmpty, !failed.contains(wanted.id),
             let caches = try? await caches.value, !caches.isEmpty
         else { return nil }
@@ -151,7 +151,7 @@ actor CacheImports {
             let hasInput = { (edge: LiveEdge) in
                 lookup.records(of: edge).contains { Self.offer($0, in: cache, index) != nil }
             }
-            var offer = OutsideOffer(
+            var offer = RemoteCacheHit(
                 place: cache.place, bytes: ownBytes(of: found.values.map(\.layers)),
                 offeredInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
@@ -164,7 +164,7 @@ actor CacheImports {
     private func match(_ lineage: [Solver.View], key: CacheKey, in caches: [Cache]) async {
         if lookups.isEmpty { lookups = caches.map { CacheLookup($0.found) } }
         let views = Dictionary(lineage.map { ($0.id, $0) }) { first, _ in first }
-        let held = HeldLayers(loader.snapshots)
+        let held = LayerPins(loader.snapshots)
         defer { held.release() }
         for view in lineage {
             let isLast = view.id == lineage.last?.id

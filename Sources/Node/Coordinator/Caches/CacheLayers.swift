@@ -10,7 +10,7 @@ internal import Solver
 /// The layers of a cache on their way out: each goes from a node that has it.
 struct CacheLayers: Sendable {
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
     let cache: CacheOption
     /// Whether the place is open to this node alone: a directory of the client's, or a server on loopback.
     let stayHome: Bool

@@ -28,7 +28,7 @@ struct CacheDestination: Sendable {
 }
 
 /// The places that `--cache-from` and `--cache-to` name.
-extension HomeParts {
+extension Coordinator {
     /// Caches that a build reads.
     func imports(
         _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress

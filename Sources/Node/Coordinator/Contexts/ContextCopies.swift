@@ -45,12 +45,12 @@ package final class ContextCopies: Sendable {
     private let dialer: any PeerDialer
     private let snapshots: SnapshotStore
     private let fetcher: LayerFetcher
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     private let logger: Logger
     private let state = Mutex(State())
 
     package init(
-        dialer: any PeerDialer, snapshots: SnapshotStore, fetcher: LayerFetcher, jobs: Jobs, logger: Logger
+        dialer: any PeerDialer, snapshots: SnapshotStore, fetcher: LayerFetcher, jobs: TaskRegistry, logger: Logger
     ) {
         self.dialer = dialer
         self.snapshots = snapshots
@@ -94,9 +94,9 @@ package final class ContextCopies: Sendable {
         _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
     ) async -> Digest? {
         guard let (layer, holder) = await find(directory) else { return nil }
-        let held = HeldLayers(snapshots)
+        let held = LayerPins(snapshots)
         defer { held.release() }
-        let reading = TreeReading(
+        let reading = SnapshotSelection(
             tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]), selections: nil)
         let late = PeerCallError.timedOut(service: PeerService.layer.rawValue, holder)
         let reason = "fetching the client's files from \(dialer.name(of: holder)), where an earlier build left them"
@@ -190,10 +190,10 @@ package final class ContextCopies: Sendable {
         }
         guard hasRoom else { throw VertexFailure("\(Self.pullsMax) other copies are on their way") }
         defer { state.withLock { $0.pulls -= 1 } }
-        let held = HeldLayers(snapshots)
+        let held = LayerPins(snapshots)
         defer { held.release() }
         let tree = Assignment.Input(chain: LayerChain([layer]), holders: [home])
-        _ = try await fetcher.forCopies.hold(TreeReading(tree: tree, selections: nil), in: held)
+        _ = try await fetcher.forCopies.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
     }
 
     private func keep(_ layer: LayerDescriptor, of directory: Digest) {

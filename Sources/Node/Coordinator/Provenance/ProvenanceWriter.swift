@@ -21,7 +21,7 @@ struct ProvenanceWriter: Sendable {
     private static let concurrentLookupsMax = 32
 
     let build: Build
-    let node: HomeParts
+    let node: Coordinator
     /// Longest provenance of one platform.
     var bytesMax = 32 << 20
     /// Whether the client hears that a provenance is shorter than it has asked for.

@@ -93,7 +93,7 @@ final class RequestLog: Sendable {
 }
 
 /// Requests of this node's running builds by what they made, for builds that take it as an input.
-final class MadeInputs: Sendable {
+final class InputProvenance: Sendable {
     private struct Entry {
         var build: String
         var request: RequestDescription

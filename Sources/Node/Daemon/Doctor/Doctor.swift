@@ -37,12 +37,12 @@ final class Doctor: Sendable {
     let settings: NodeParameters
     let peers: PeerParts
     private let executing: ExecutionParts
-    private let steps: StepExecutor
+    private let steps: ContainerExecutor
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
-    init(_ settings: NodeParameters, peers: PeerParts, executing: ExecutionParts, steps: StepExecutor) {
+    init(_ settings: NodeParameters, peers: PeerParts, executing: ExecutionParts, steps: ContainerExecutor) {
         (self.settings, self.peers, self.executing, self.steps) = (settings, peers, executing, steps)
     }
 
@@ -87,7 +87,7 @@ final class Doctor: Sendable {
     }
 
     private func diagnoseDisk() -> Finding? {
-        guard let disk = DiskKeeper.space(at: settings.root) else { return nil }
+        guard let disk = GarbageCollector.space(at: settings.root) else { return nil }
         let message = "\(disk.free / 1_000_000) MB are free"
         guard disk.free < DiskMark.lowBytes else { return Finding(.ok, .disk, message) }
         return Finding(

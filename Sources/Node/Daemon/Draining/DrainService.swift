@@ -38,9 +38,9 @@ struct DrainService: Sendable {
                 try await stream.receive(Peerbuild_Peer_V1_DrainEvent.self)
             }
             switch event.event {
-            case .underWay(let text): try await tell(DrainNews(.underWay, text))
-            case .complete(let text): return try await tell(DrainNews(.complete, text))
-            case .incomplete(let text): return try await tell(DrainNews(.incomplete, text))
+            case .underWay(let text): try await tell(DrainProgress(.underWay, text))
+            case .complete(let text): return try await tell(DrainProgress(.complete, text))
+            case .incomplete(let text): return try await tell(DrainProgress(.incomplete, text))
             case .failed(let reason): throw DrainError.refused(reason)
             case .done: return
             case nil: continue
@@ -95,7 +95,7 @@ struct DrainService: Sendable {
         await stream.finish()
     }
 
-    private static func message(_ news: DrainNews) -> Peerbuild_Peer_V1_DrainEvent {
+    private static func message(_ news: DrainProgress) -> Peerbuild_Peer_V1_DrainEvent {
         .with {
             switch news.state {
             case .underWay: $0.underWay = news.text

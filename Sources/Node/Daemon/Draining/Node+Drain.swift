@@ -14,14 +14,14 @@ extension Node {
     private static let looksPerPass = 120
 
     /// Says which clients the node's client API lets begin builds.
-    package var door: ClientDoor { server.drains.own.door }
+    package var door: AdmissionGate { server.drains.own.door }
 
     package func setDraining(node name: String, _ draining: Bool) async throws {
         try await server.drains.ask(name, .cordon(draining)) { _ in }
     }
 
     package func drain(
-        node name: String?, within limit: Duration?, tell: @escaping @Sendable (DrainNews) async throws -> Void
+        node name: String?, within limit: Duration?, tell: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {
         try await server.drains.ask(name, .drain(within: limit), tell: tell)
     }
@@ -38,8 +38,8 @@ extension Node {
     }
 
     /// Gives other nodes the copies that `--min-copies` asks for.
-    var minimumCopies: CopyGiver {
-        CopyGiver(
+    var minimumCopies: Replicator {
+        Replicator(
             copies: settings.disk.copiesMin - 1, costMin: settings.disk.copiedCostMin, stores: stores,
             records: executing.records, digests: peers.digests, dialer: peers.cluster)
     }

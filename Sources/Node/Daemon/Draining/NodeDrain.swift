@@ -6,16 +6,16 @@ internal import Interfaces
 internal import Solver
 internal import Synchronization
 
-/// Takes a node out of service and back: carries out what `DrainCourse` decides.
+/// Takes a node out of service and back: carries out what `DrainState` decides.
 final class NodeDrain: Sendable {
-    typealias Listener = @Sendable (DrainNews) async throws -> Void
+    typealias Listener = @Sendable (DrainProgress) async throws -> Void
 
     /// Between two looks at the node's work; the end of a pass is seen at once.
     private static let lookPeriod = Duration.milliseconds(100)
     /// Between two pieces of news, so that a listener can tell a slow drain from a lost one.
     private static let newsPeriod = Duration.seconds(1)
 
-    let door = ClientDoor()
+    let door = AdmissionGate()
     let work = WorkForPeers()
     private let name: String
     /// For drains that name no limit.
@@ -23,14 +23,14 @@ final class NodeDrain: Sendable {
     private let stores: NodeStores
     private let peers: PeerParts
     private let executing: ExecutionParts
-    private let builds: OwnBuilds
+    private let builds: BuildController
     private let isStopping = Atomic(false)
     private let words = Mutex<String?>(nil)
 
     /// How far the last drain has come, for the live page.
     var lastWords: String? { words.withLock(\.self) }
 
-    init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: OwnBuilds)
+    init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
     {
         (name, limit) = (settings.name, settings.drainLimit)
         self.stores = stores
@@ -58,17 +58,17 @@ final class NodeDrain: Sendable {
             ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
             : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
         await peers.cluster.setDraining(true)
-        let giver = CopyGiver(
+        let giver = Replicator(
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
             dialer: peers.cluster)
         let limit = limit ?? self.limit
         words.withLock { $0 = nil }
         let mounts = MountGiver(executing.mounts)
         let (sight, isLate) = try await follow(limit, giver, mounts, tell)
-        try await tell(noted(await DrainWords(node: name, sight, giver, mounts).last(after: isLate ? limit : nil)))
+        try await tell(noted(await DrainFormatter(node: name, sight, giver, mounts).last(after: isLate ? limit : nil)))
     }
 
-    private func noted(_ news: DrainNews) -> DrainNews {
+    private func noted(_ news: DrainProgress) -> DrainProgress {
         words.withLock { $0 = news.text }
         return news
     }
@@ -77,12 +77,12 @@ final class NodeDrain: Sendable {
 
     /// Returns the last sight, and whether the limit has ended the drain.
     private func follow(
-        _ limit: Duration, _ giver: CopyGiver, _ mounts: MountGiver, _ tell: Listener
-    ) async throws -> (DrainCourse.Sight, isLate: Bool) {
+        _ limit: Duration, _ giver: Replicator, _ mounts: MountGiver, _ tell: Listener
+    ) async throws -> (DrainState.Sight, isLate: Bool) {
         try await withThrowingTaskGroup(of: Wakening.self) { group in
             defer { group.cancelAll() }
             let began = ContinuousClock.now
-            var course = DrainCourse(limit: limit)
+            var course = DrainState(limit: limit)
             var (isCopying, told, wakening) = (false, began, Wakening.look)
             while true {
                 guard door.refusal != nil else { throw DrainError.uncordoned(name) }
@@ -103,7 +103,7 @@ final class NodeDrain: Sendable {
                 }
                 if .now - told >= Self.newsPeriod {
                     told = .now
-                    try await tell(noted(await DrainWords(node: name, sight, giver, mounts).underWay))
+                    try await tell(noted(await DrainFormatter(node: name, sight, giver, mounts).underWay))
                 }
                 if wakening == .look {
                     group.addTask {
@@ -118,8 +118,8 @@ final class NodeDrain: Sendable {
         }
     }
 
-    private func sight(_ giver: CopyGiver, isCopying: Bool) -> DrainCourse.Sight {
-        var sight = DrainCourse.Sight()
+    private func sight(_ giver: Replicator, isCopying: Bool) -> DrainState.Sight {
+        var sight = DrainState.Sight()
         sight.builds = max(builds.views.count, door.clientsAtWork(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current

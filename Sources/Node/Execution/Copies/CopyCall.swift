@@ -30,7 +30,7 @@ struct CopyCall: Sendable {
     ) -> Peerbuild_Peer_V1_CopyOffer {
         // The offer has to fit into one message. An alias that is left out costs the taker's builds a content digest.
         var runs = 0
-        let aliases = aliases.prefix(CopyTaker.aliasesMax).prefix {
+        let aliases = aliases.prefix(ReplicaReceiver.aliasesMax).prefix {
             runs += $0.reads.runs.count
             return runs <= aliasRunsMax
         }

@@ -27,7 +27,7 @@ extension PeerMessage {
         guard message.hasPrune else { return .list(filters: message.filters) }
         let prune = message.prune
         return .prune(
-            CollectionPolicy(
+            GCPolicy(
                 filters: message.filters, takesAll: prune.all, keepDuration: max(0, prune.keepDuration),
                 reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin))
     }

@@ -17,9 +17,9 @@ package struct UsageService: Sendable {
     private static let recordsMax = 1 << 20
 
     let dialer: any PeerDialer
-    let disk: DiskKeeper
+    let disk: GarbageCollector
 
-    package init(dialer: any PeerDialer, disk: DiskKeeper) {
+    package init(dialer: any PeerDialer, disk: GarbageCollector) {
         self.dialer = dialer
         self.disk = disk
     }

@@ -18,7 +18,7 @@ extension StoreIntegrity {
     /// Runs the operation of a step whose inputs are held on this node, and records what it has read.
     ///
     /// - Throws: `DamagedData` when an input was damaged, whether or not the operation failed; otherwise its error.
-    func reading<Value>(inputsOf execution: Execution, _ operation: () async throws -> Value) async throws -> Value {
+    func reading<Value>(inputsOf execution: StepRequest, _ operation: () async throws -> Value) async throws -> Value {
         let inputs = execution.inputs.flatMap(\.chain.layers)
         let layers = Set(inputs.map(\.id)).sorted()
         let count = snapshots.quarantineCount

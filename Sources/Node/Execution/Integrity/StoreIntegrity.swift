@@ -49,11 +49,11 @@ package final class StoreIntegrity: Sendable {
     let verifiedContexts = Mutex<[Digest: BuildID]>([:])
     private let records: RecordIndex
     private let dialer: any PeerDialer
-    private let jobs: Jobs
+    private let jobs: TaskRegistry
     /// Fulfilled when the last queued repair has ended; repairs run one at a time.
     private let lastRepair = Mutex<Promise<Bool>?>(nil)
 
-    init(stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: Jobs, logger: Logger) throws {
+    init(stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         log = try VerificationLog(in: stores.records)
         self.records = records

@@ -26,7 +26,7 @@ extension LoadRecord {
 
 extension Member {
     /// What it, or who probes it, says of how much it can do now.
-    package var standing: Standing {
+    package var standing: NodeCondition {
         if load.fault != nil { return .unable }
         return condition == .stalled || load.flags.contains(.stalled) || load.isDiskLow ? .strained : .well
     }

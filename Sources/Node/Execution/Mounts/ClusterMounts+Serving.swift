@@ -25,7 +25,7 @@ extension ClusterMounts {
             try await stream.send(MountMessage.status(status(of: key)).encoded(about: key))
             return await stream.finish()
         case .open(let generation, let vector):
-            let held = HeldLayers(layers.snapshots)
+            let held = LayerPins(layers.snapshots)
             defer {
                 held.release()
                 jobs.start { await self.tidyAside() }

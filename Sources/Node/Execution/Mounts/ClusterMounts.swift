@@ -36,14 +36,14 @@ package final class ClusterMounts: CacheMountKeeper {
     let copies: MountCopies
     let spares: MountSpares
     let layers: VersionLayers
-    let jobs: Jobs
+    let jobs: TaskRegistry
     let logger: Logger
     private let claims: Claims
     private let state: Mutex<State>
 
     init(
-        _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: DiskKeeper,
-        slots: Slots, claims: Claims, jobs: Jobs, logger: Logger
+        _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
+        slots: Slots, claims: Claims, jobs: TaskRegistry, logger: Logger
     ) {
         self.settings = settings
         self.claims = claims
@@ -137,7 +137,7 @@ package final class ClusterMounts: CacheMountKeeper {
 
     /// The newest snapshot of this node with writes that `vector` lacks.
     func snapshot(
-        of key: String, generation: UInt64, beyond vector: VersionVector, pinnedIn held: HeldLayers
+        of key: String, generation: UInt64, beyond vector: VersionVector, pinnedIn held: LayerPins
     ) -> KeptMount.Snapshot? {
         replicas(of: key).filter { $0.facts.generation.id == generation && !vector.covers($0.facts.vector) }
             .max { $0.facts.vector.latest < $1.facts.vector.latest }?.snapshot(pinnedIn: held)

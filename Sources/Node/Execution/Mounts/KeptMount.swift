@@ -100,7 +100,7 @@ final class KeptMount: Sendable {
     }
 
     /// The snapshot, with its layer pinned in `held`.
-    func snapshot(pinnedIn held: HeldLayers) -> Snapshot? {
+    func snapshot(pinnedIn held: LayerPins) -> Snapshot? {
         current.withLock { facts in facts.snapshot.flatMap { held.hold([$0.layer.id]) ? $0 : nil } }
     }
 

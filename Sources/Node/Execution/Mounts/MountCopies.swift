@@ -33,7 +33,7 @@ struct MountCopies: Sendable {
     }
 
     var fetcher: LayerFetcher
-    let disk: DiskKeeper
+    let disk: GarbageCollector
     let layers: VersionLayers
     /// Largest snapshot, whatever the disk.
     let bytesMax: Int64
@@ -41,7 +41,7 @@ struct MountCopies: Sendable {
     private var snapshots: SnapshotStore { fetcher.snapshots }
 
     /// Largest snapshot that this node makes or takes.
-    var limit: Int64 { min(bytesMax, (DiskKeeper.space(at: snapshots.root)?.total ?? .max) / Self.diskPart) }
+    var limit: Int64 { min(bytesMax, (GarbageCollector.space(at: snapshots.root)?.total ?? .max) / Self.diskPart) }
 
     // MARK: Snapshots
 
@@ -51,7 +51,7 @@ struct MountCopies: Sendable {
     /// Returns the device and inode numbers of its files.
     @discardableResult
     func save(_ mount: KeptMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
-        let held = HeldLayers(snapshots)
+        let held = LayerPins(snapshots)
         defer { held.release() }
         let (previous, facts, snapshots, limit) = (mount.snapshot(pinnedIn: held), mount.facts, snapshots, limit)
         let time = facts.writers > 0 ? UnixTime.milliseconds : facts.written
@@ -82,7 +82,7 @@ struct MountCopies: Sendable {
 
     /// Makes a directory equal to its snapshot again: after a reboot, an interrupted merge, or its removal by hand.
     func restore(_ mount: KeptMount) async throws {
-        let held = HeldLayers(snapshots)
+        let held = LayerPins(snapshots)
         defer { held.release() }
         guard let layer = mount.snapshot(pinnedIn: held)?.layer.id else { return }
         let digests = try await Self.stoppably { [snapshots] isStopped in
@@ -110,7 +110,7 @@ struct MountCopies: Sendable {
         guard other.bytes <= limit else {
             throw NoRoom(description: "it has \(other.bytes) bytes, and this node takes \(limit) at most")
         }
-        let (held, snapshots) = (HeldLayers(snapshots), snapshots)
+        let (held, snapshots) = (LayerPins(snapshots), snapshots)
         var temporary: [Digest] = []
         defer {
             held.release()
@@ -198,7 +198,7 @@ struct MountCopies: Sendable {
 
     /// Steps need the disk more than copies do: a copy leaves as much as it takes.
     private func checkRoom(for bytes: Int64) throws {
-        guard let free = DiskKeeper.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
+        guard let free = GarbageCollector.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
         throw NoRoom(description: "a copy takes \(bytes) bytes, and the disk has only \(free) free")
     }
 

@@ -75,7 +75,7 @@ struct MountUpdate {
     private func mergeNext(from holder: PeerID) async throws -> Bool {
         let (generation, vector) = (mount.facts.generation.id, mount.facts.vector)
         guard holder != mounts.dialer.selfID else {
-            let held = HeldLayers(mounts.layers.snapshots)
+            let held = LayerPins(mounts.layers.snapshots)
             defer { held.release() }
             return try await merge(
                 mounts.snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held), holder)

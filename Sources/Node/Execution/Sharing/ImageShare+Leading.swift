@@ -27,7 +27,7 @@ private enum Attempt {
     }
 
     /// What a flight does meanwhile.
-    var phase: BlobFlight.Phase {
+    var phase: InFlightBlob.Phase {
         switch self {
         case .owner: .owner
         case .holder: .holders
@@ -51,7 +51,7 @@ extension ImageShare {
     /// the pull begins again at the first byte, with one source at a time, so that it is known who gives wrong bytes.
     ///
     /// - Throws: the registry's word, if it had one.
-    func lead(_ first: BlobFlight, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws {
+    func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws {
         var flight = first
         var isThere = false
         defer {
@@ -104,8 +104,8 @@ extension ImageShare {
     }
 
     /// Puts an empty flight in the place of one whose bytes are not kept; who follows that one hears that it failed.
-    private func restart(_ flight: BlobFlight, of blob: Descriptor) throws -> BlobFlight {
-        let fresh = BlobFlight(writer: try content.ingest(), bytesMax: blob.size)
+    private func restart(_ flight: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
+        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
         fresh.enter(.holders)
         flights.withLock { $0[blob.digest] = fresh }
         flight.writer.abort()
@@ -123,7 +123,7 @@ extension ImageShare {
 
     /// Pulls the rest of the blob; false when the source does not have it.
     private func pull(
-        _ blob: Descriptor, _ attempt: Attempt, into flight: BlobFlight, _ source: SharedSource
+        _ blob: Descriptor, _ attempt: Attempt, into flight: InFlightBlob, _ source: SharedSource
     ) async throws -> Bool {
         switch attempt {
         case .owner(let peer): try await pull(blob, .get, from: peer, into: flight, source)
@@ -144,7 +144,7 @@ extension ImageShare {
 
     // MARK: From the registry
 
-    private func pullFromRegistry(_ blob: Descriptor, into flight: BlobFlight, _ source: SharedSource) async throws {
+    private func pullFromRegistry(_ blob: Descriptor, into flight: InFlightBlob, _ source: SharedSource) async throws {
         let isDocument = Self.isManifest(blob.mediaType)
         // What a peer gave before it failed is the same bytes, or the digest tells.
         let skipped = Mutex(flight.written)
@@ -175,7 +175,7 @@ extension ImageShare {
     // MARK: From peers
 
     private func pull(
-        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into flight: BlobFlight,
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into flight: InFlightBlob,
         _ source: SharedSource
     ) async throws {
         let stream = try await dialer.open(.image, to: peer)

@@ -61,7 +61,7 @@ extension ImageShare {
     }
 
     /// Whether a flight can be followed within the limit.
-    private func becomesFollowable(_ flight: BlobFlight) async -> Bool {
+    private func becomesFollowable(_ flight: InFlightBlob) async -> Bool {
         do {
             try await withTimeLimit(Self.followLimit, orThrow: ShareError.stalled) {
                 try await flight.waitUntilFollowable()
@@ -95,7 +95,7 @@ extension ImageShare {
 
     /// Sends a blob while it arrives.
     private func follow(
-        _ flight: BlobFlight, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
+        _ flight: InFlightBlob, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
     ) async throws {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
@@ -122,7 +122,7 @@ extension ImageShare {
 
     private func resolution(of text: String, to logins: [Digest], _ stream: any PeerStream) async throws {
         let reference = try Reference(parsing: text)
-        guard let recent = await resolutions.recent(reference, to: Set(logins.map(LoginMark.init(digest:)))) else {
+        guard let recent = await resolutions.recent(reference, to: Set(logins.map(CredentialsHash.init(digest:)))) else {
             return try await refuse("it has not resolved the reference for these logins", stream)
         }
         let age = UInt32(clamping: recent.age.components.seconds)

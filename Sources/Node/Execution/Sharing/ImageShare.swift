@@ -33,18 +33,18 @@ package final class ImageShare: ImageSharing {
     let dialer: any PeerDialer
     let counters: RuntimeCounters
     /// Which nodes have sent wrong bytes, of blobs or of layers.
-    let standing: HolderStanding
+    let standing: PeerReputation
     /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
     ///
     /// Without them they get what the registry gives to everybody, and the rest comes here from the registry.
     let givesLogins: Bool
     let logger: Logger
     /// Blobs that are on their way: who leads a flight here takes it out, or puts a new one in its place.
-    let flights = Mutex<[Digest: BlobFlight]>([:])
+    let flights = Mutex<[Digest: InFlightBlob]>([:])
 
     init(
         content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, dialer: any PeerDialer,
-        counters: RuntimeCounters, standing: HolderStanding, givesLogins: Bool, logger: Logger
+        counters: RuntimeCounters, standing: PeerReputation, givesLogins: Bool, logger: Logger
     ) {
         self.content = content
         self.registry = registry
@@ -56,7 +56,7 @@ package final class ImageShare: ImageSharing {
         self.logger = logger
     }
 
-    func flight(of blob: Digest) -> BlobFlight? { flights.withLock { $0[blob] } }
+    func flight(of blob: Digest) -> InFlightBlob? { flights.withLock { $0[blob] } }
 
     package func bring(_ blob: Descriptor, from source: SharedSource) async throws {
         while !content.contains(blob.digest) {
@@ -81,8 +81,8 @@ package final class ImageShare: ImageSharing {
     }
 
     /// The blob's flight, and whether the caller has to lead it.
-    func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (flight: BlobFlight, isMine: Bool) {
-        let fresh = BlobFlight(writer: try content.ingest(), bytesMax: blob.size)
+    func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (flight: InFlightBlob, isMine: Bool) {
+        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
         if plan.isOwners { fresh.enter(.holders) }
         return flights.withLock { flights in
             if let known = flights[blob.digest] { return (known, false) }
@@ -93,7 +93,7 @@ package final class ImageShare: ImageSharing {
 
     var isBusy: Bool { flights.withLock { $0.count >= Self.flightsMax } }
 
-    package func peersResolution(of reference: Reference, to logins: Set<LoginMark>) async -> RecentResolution? {
+    package func peersResolution(of reference: Reference, to logins: Set<CredentialsHash>) async -> RecentResolution? {
         for member in dialer.livePeers {
             guard let stream = try? await dialer.open(.image, to: member.id) else { continue }
             defer { stream.reset() }

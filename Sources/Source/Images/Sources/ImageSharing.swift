@@ -12,7 +12,7 @@ package protocol ImageSharing: Sendable {
     /// What a registry said of the reference to a peer not long ago, for when it does not answer.
     ///
     /// Only what it said to everybody, or to somebody with these logins.
-    func peersResolution(of reference: Reference, to logins: Set<LoginMark>) async -> RecentResolution?
+    func peersResolution(of reference: Reference, to logins: Set<CredentialsHash>) async -> RecentResolution?
 }
 
 /// Where a blob comes from when no peer has it, and on whose behalf.

@@ -139,7 +139,7 @@ package final class ImageSource: Sendable {
         var reference: Reference { repository.reference }
 
         /// Marks of the logins that the session has for the registry and its mirrors.
-        func logins() async throws -> Set<LoginMark> {
+        func logins() async throws -> Set<CredentialsHash> {
             let all = NotedCredentials(credentials)
             for host in repository.hosts { _ = try await all.login(forHost: host) }
             return all.marks

@@ -16,7 +16,7 @@ package actor ResolutionCache {
 
     private struct Answer {
         /// All logins that were shown for it; none when everybody may have it.
-        var logins: Set<LoginMark>
+        var logins: Set<CredentialsHash>
         var descriptor: Descriptor
         var at: ContinuousClock.Instant
     }
@@ -40,7 +40,7 @@ package actor ResolutionCache {
     }
 
     /// What a registry said to somebody with no other logins than these, the latest first.
-    func known(_ reference: Reference, to logins: Set<LoginMark>) -> Descriptor? {
+    func known(_ reference: Reference, to logins: Set<CredentialsHash>) -> Descriptor? {
         newest(reference, logins)?.descriptor
     }
 
@@ -48,20 +48,20 @@ package actor ResolutionCache {
     func isPrivate(_ reference: Reference) -> Bool { answers[reference] != nil && newest(reference, []) == nil }
 
     /// What `known` returns, if it still counts in place of the registry's present word.
-    package func recent(_ reference: Reference, to logins: Set<LoginMark>) -> RecentResolution? {
+    package func recent(_ reference: Reference, to logins: Set<CredentialsHash>) -> RecentResolution? {
         guard let known = newest(reference, logins) else { return nil }
         let age = known.at.duration(to: .now)
         guard reference.digest != nil || age <= Self.recentFor else { return nil }
         return RecentResolution(descriptor: known.descriptor, age: age, node: "this node")
     }
 
-    private func newest(_ reference: Reference, _ logins: Set<LoginMark>) -> Answer? {
+    private func newest(_ reference: Reference, _ logins: Set<CredentialsHash>) -> Answer? {
         answers[reference]?.last { $0.logins.isSubset(of: logins) }
     }
 
     /// Notes an answer of the registry for its tag and for its digest.
     func set(
-        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, logins: Set<LoginMark>
+        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, logins: Set<CredentialsHash>
     ) {
         var pinned = reference
         pinned.digest = descriptor.digest

@@ -1,0 +1,99 @@
+internal import Protos
+internal import GRPCCore
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// A node that drains has ended a build, which goes on at another one.
+package struct HandedOver: Error, Sendable, CustomStringConvertible {
+    let from: NodeAddress
+    let to: NodeAddress
+
+    package var description: String { "the node at \(from) drains; the build goes on at \(to)" }
+}
+
+/// Takes a build away from a home that drains, once another node has been seen to take builds from this client.
+struct BuildMigration: Sendable {
+    /// Between two questions whether the home wants that.
+    private static let askingPeriod = Duration.seconds(1)
+    /// For the answer of the home, and of a node that may be the next one.
+    private static let answerLimit = Duration.seconds(5)
+
+    let reference: String
+    let home: NodeConnection
+    /// The addresses that the user has named.
+    let given: [NodeAddress]
+    let tls: NodeConnection.TLS?
+
+    private var options: CallOptions {
+        var options = NodeConnection.options
+        options.timeout = Self.answerLimit
+        return options
+    }
+
+    /// Runs the build at its home.
+    ///
+    /// - Throws: `HandedOver`, or the error of `build`.
+    func during(_ build: @Sendable () async throws -> BuildRun.Outcome) async throws -> BuildRun.Outcome {
+        let next = Choice()
+        return try await withThrowingTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { try await leaveWhenWanted(next) }
+            do { return try await build() } catch {
+                guard let to = next.address.withLock({ $0 }), !Task.isCancelled,
+                    (error as? BuildFailure)?.isCancelledByCommand != true,
+                    !StandardOutput.hasBegun.load(ordering: .relaxed)
+                else { throw error }
+                throw HandedOver(from: home.address, to: to)
+            }
+        }
+    }
+
+    private final class Choice: Sendable { let address = Mutex<NodeAddress?>(nil) }
+
+    private func leaveWhenWanted(_ next: Choice) async throws {
+        let client = Peerbuild_V1_Builds.Client(wrapping: home.client)
+        var request = Peerbuild_V1_HandOverRequest()
+        request.ref = reference
+        while true {
+            try await Task.sleep(for: Self.askingPeriod)
+            let answer: Peerbuild_V1_HandOverResponse
+            do { answer = try await client.handOver(request, options: options) } catch let error as RPCError {
+                // A buildkitd, or an older node.
+                if error.code == .unimplemented { return }
+                continue
+            }
+            guard answer.wanted, let address = await taker(among: answer.nodes) else { continue }
+            // Bytes that have left cannot be written anew.
+            guard !StandardOutput.hasBegun.load(ordering: .relaxed) else { return }
+            next.address.withLock { $0 = address }
+            request.leaves = true
+            _ = try await client.handOver(request, options: options)
+            return
+        }
+    }
+
+    /// The first node that takes builds: of those that the user has named, behind the home's own address, or of `named`.
+    private func taker(among named: [Peerbuild_V1_HandOverResponse.Node]) async -> NodeAddress? {
+        for address in BuildRun.turns(after: home.address, in: given) + [home.address]
+        where await worker(at: address) != nil {
+            return address
+        }
+        for node in named {
+            guard let address = try? NodeAddress(parsing: node.address) else { continue }
+            switch (address, home.address) {
+            // The same path or port on this machine may be another cluster's.
+            case (.unix, .unix), (.tcp, .tcp): if await worker(at: address) == node.id { return address }
+            // A user who has named a socket has not agreed to secrets on the network.
+            default: continue
+            }
+        }
+        return nil
+    }
+
+    /// The id of the node at an address; nil if none answers there, or it turns new clients away.
+    private func worker(at address: NodeAddress) async -> String? {
+        try? await NodeConnection.with(anyOf: [address], tls: tls) { connection in
+            try await connection.control.listWorkers(.init(), options: options).record.first?.id
+        }
+    }
+}

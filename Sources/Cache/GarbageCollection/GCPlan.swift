@@ -1,0 +1,112 @@
+package import Interfaces
+
+/// What has to go from a disk, in the order in which it goes.
+///
+/// Longest unused first, where time counts more for what other nodes have too; and nothing before what was made from it: a
+/// record never outlives a layer that it needs. What is in use stays, with all that it was made from. Each policy sees what
+/// those before it have left.
+package struct GCPlan: Sendable {
+    /// What goes, children before their parents.
+    package private(set) var removals: [CacheUsage] = []
+    /// Bytes of all that stays.
+    package private(set) var total: Int64
+    /// Free bytes of the disk once the removals are gone.
+    package private(set) var free: Int64
+
+    /// What another node has too goes as if it were unused so many times as long.
+    ///
+    /// It costs a transfer when it is missed, not a step. But it does not go first of all: what every node has is what every
+    /// build needs.
+    private static let elsewhereFactor: Int64 = 4
+    /// Longer times are all one: 36 years in nanoseconds.
+    private static let idleMax: Int64 = 1 << 60
+
+    private let records: [CacheUsage]
+    private let family: UsageFamily
+    /// When each was used last, for the order in which they go.
+    private let turns: [Int64]
+    private var isGone: [Bool]
+    /// Nanoseconds since 1970.
+    private let now: Int64
+
+    /// Begins with nothing to remove; `now` is in nanoseconds since 1970.
+    package init(_ report: DiskUsageReport, now: Int64) {
+        records = report.records
+        let family = UsageFamily(report.records)
+        self.family = family
+        turns = family.reachingParents(
+            report.records.indices.map { index in
+                let idle = min(max(0, now - family.lastUsed[index]), Self.idleMax)
+                return now - (report.records[index].isElsewhere ? Self.elsewhereFactor * idle : idle)
+            })
+        isGone = Array(repeating: false, count: report.records.count)
+        total = report.records.reduce(0) { $0 + $1.size }
+        free = report.freeBytes
+        self.now = now
+    }
+
+    /// Adds what a policy lets go, until it is content.
+    ///
+    /// - Throws: when one of its filters cannot be read.
+    package mutating func apply(_ policy: GCPolicy) throws(UsageFilterError) {
+        let filter = try UsageFilter.parseUsage(policy.filters)
+        guard !policy.isContent(total: total, free: free) else { return }
+        let kept = family.withAncestors(
+            of: records.indices.filter { !isGone[$0] && !isWanted($0, policy, filter) })
+        let candidates = records.indices.filter { !isGone[$0] && !kept.contains($0) }
+        for index in candidates.sorted(by: goesBefore) {
+            guard !policy.isContent(total: total, free: free) else { return }
+            isGone[index] = true
+            removals.append(records[index])
+            total -= records[index].size
+            free += records[index].size
+        }
+    }
+
+    /// Adds what a node's limits let go on a disk of `diskBytes`, and then whatever else makes `room` below the ceiling.
+    ///
+    /// Returns whether there is that room then; what is in use, and other programs, may take too much. Nothing goes for room
+    /// that cannot be made, unless it `isUrgent`: then work has failed for want of it, and each byte may help. Nothing goes of
+    /// a disk of unknown size.
+    ///
+    /// - Throws: when a filter of a policy cannot be read.
+    package mutating func follow(
+        _ limits: DiskLimits, on diskBytes: Int64, for room: Int64, isUrgent: Bool = false
+    ) throws(UsageFilterError) -> Bool {
+        guard diskBytes > 0 else { return true }
+        // What other programs leave, whoever has it now.
+        let share = total + free
+        for policy in limits.policies(on: diskBytes) {
+            try apply(policy.within(share, isAskedFor: limits.isFreeSpaceAskedFor))
+        }
+        let ceiling = limits.ceiling(on: diskBytes, share: share)
+        for wish in isUrgent || room == 0 ? [room] : [room, 0] where !ceiling.admits(wish, total: total, free: free) {
+            var attempt = self
+            try attempt.apply(ceiling.policy(for: wish))
+            if wish == 0 || isUrgent || ceiling.admits(wish, total: attempt.total, free: attempt.free) {
+                self = attempt
+                break
+            }
+        }
+        return ceiling.admits(room, total: total, free: free)
+    }
+
+    /// Bytes of what is there in truth if the disk has `free` bytes after the removals.
+    ///
+    /// Some may have come into use meanwhile, and files that other things have too are not gone yet.
+    package func total(whenFree free: Int64) -> Int64 { total + max(0, self.free - free) }
+
+    private func isWanted(_ index: Int, _ policy: GCPolicy, _ filter: UsageFilter) -> Bool {
+        let record = records[index]
+        guard !record.isInUse, filter.matches(record) else { return false }
+        let isSpared = record.kind == "internal" || record.kind == "frontend" || record.isShared
+        guard policy.takesAll || !isSpared else { return false }
+        return policy.keepDuration == 0 || family.lastUsed[index] <= now - policy.keepDuration
+    }
+
+    private func goesBefore(_ one: Int, _ other: Int) -> Bool {
+        if turns[one] != turns[other] { return turns[one] < turns[other] }
+        if family.depth[one] != family.depth[other] { return family.depth[one] > family.depth[other] }
+        return records[one].id < records[other].id
+    }
+}

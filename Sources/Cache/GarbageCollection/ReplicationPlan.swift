@@ -1,0 +1,65 @@
+package import ClusterModel
+package import OCI
+
+/// Decides which nodes are asked to keep copies of some results, round by round, until each result has enough of them.
+///
+/// Nodes that are said to have a result come first: they only have to confirm it. Only a node's own answer counts.
+package struct ReplicationPlan: Sendable {
+    /// One result that needs copies.
+    package struct Wanted: Sendable {
+        /// Results with the same anchor go to the same nodes, so that the layers which they share move once.
+        package var anchor: Digest
+        /// Nodes whose digests have its key.
+        package var hinted: [PeerID]
+
+        /// Takes both as they are.
+        package init(anchor: Digest, hinted: [PeerID]) {
+            self.anchor = anchor
+            self.hinted = hinted
+        }
+    }
+
+    /// Nodes that may refuse one result before it is given up.
+    private static let refusalsMax = 4
+
+    /// For each result, the nodes that have said that they keep it.
+    package private(set) var keepers: [[PeerID]]
+    /// Nodes that are asked no more.
+    package private(set) var failed: Set<PeerID> = []
+    private var candidates: [ArraySlice<PeerID>]
+    private let copies: Int
+
+    /// Begins to look for `copies` keepers of each result among `takers`.
+    package init(_ results: [Wanted], copies: Int, among takers: [PeerID]) {
+        self.copies = copies
+        keepers = results.map { _ in [] }
+        candidates = results.map { result in
+            let ranked = takers.map { (RendezvousHash.weight(of: $0, for: result.anchor), $0) }.sorted(by: >).map(\.1)
+            let hinted = Set(result.hinted)
+            return (ranked.filter(hinted.contains) + ranked.filter { !hinted.contains($0) })
+                .prefix(copies + Self.refusalsMax)
+        }
+    }
+
+    /// The next round: each node with the positions of the results that it is asked to keep.
+    ///
+    /// Empty when the plan is over. All answers of a round have to be there before the next one.
+    package mutating func nextRound() -> [(taker: PeerID, results: [Int])] {
+        var round: [PeerID: [Int]] = [:]
+        for index in keepers.indices {
+            var missing = copies - keepers[index].count
+            while missing > 0, let taker = candidates[index].popFirst() {
+                guard !failed.contains(taker) else { continue }
+                round[taker, default: []].append(index)
+                missing -= 1
+            }
+        }
+        return round.sorted { $0.key < $1.key }.map { ($0.key, $0.value) }
+    }
+
+    /// Notes that a node keeps the result at that position.
+    package mutating func kept(_ index: Int, by taker: PeerID) { keepers[index].append(taker) }
+
+    /// Notes that a node takes nothing more.
+    package mutating func giveUp(on taker: PeerID) { failed.insert(taker) }
+}

@@ -1,0 +1,86 @@
+/// A bucket of S3 or of a service that speaks its protocol (cache type `s3`).
+package struct S3Options: Sendable, Hashable {
+    static let attributes: Set<String> = [
+        "bucket", "region", "prefix", "manifests_prefix", "blobs_prefix", "name", "touch_refresh", "endpoint_url",
+        "access_key_id", "secret_access_key", "session_token", "use_path_style", "upload_parallelism",
+        "disable_accept_encoding", "retry_mode", "retry_max_attempts",
+    ]
+
+    package var bucket: String
+    package var region: String
+    /// Keys of configs begin so; a name follows.
+    package var manifestsPrefix: String
+    /// Keys of blobs begin so; a digest follows.
+    package var blobsPrefix: String
+    /// Names of the cache: all are written, the first is read.
+    package var names: [String]
+    /// Age from which a blob that is there is copied onto itself, so that no rule of the bucket deletes it.
+    package var refresh: Duration
+    /// Scheme and host of the service; nil for Amazon's.
+    package var endpoint: String?
+    /// The bucket stands in the path and not in the host.
+    package var usesPathStyle: Bool
+    /// Nil when the request has none: the node uses its own credentials.
+    package var keys: Keys?
+    /// Attempts of one request, within the retry timeout.
+    package var attemptsMax: Int
+
+    /// Who asks.
+    package struct Keys: Sendable, Hashable {
+        package var id: String
+        package var secret: String
+        package var sessionToken: String?
+    }
+
+    /// The node's `environment` supplies a bucket, a region and an endpoint that the attributes leave out.
+    init(_ attributes: CacheAttributes, environment: [String: String] = [:]) throws(CacheOptionError) {
+        let defaults = [
+            "bucket": environment["AWS_BUCKET"], "region": environment["AWS_REGION"],
+            "endpoint_url": environment["AWS_ENDPOINT_URL_S3"] ?? environment["AWS_ENDPOINT_URL"],
+        ]
+        let attributes = CacheAttributes(values: defaults.compactMapValues(\.self).merging(attributes.values) { $1 })
+        bucket = try attributes.required(
+            "bucket", "bucket ($AWS_BUCKET) not set for s3 cache", remedy: "add bucket=NAME")
+        region = try attributes.required(
+            "region", "region ($AWS_REGION) not set for s3 cache", remedy: "add region=NAME")
+        let prefix = attributes["prefix"] ?? ""
+        manifestsPrefix = prefix + (attributes["manifests_prefix"] ?? "manifests/")
+        blobsPrefix = prefix + (attributes["blobs_prefix"] ?? "blobs/")
+        names = (attributes["name"] ?? "buildkit").split(separator: ";", omittingEmptySubsequences: false)
+            .map(String.init)
+        refresh = try attributes.duration("touch_refresh") ?? .seconds(24 * 3600)
+        usesPathStyle = try attributes.flag("use_path_style") ?? false
+        let token = attributes["session_token"].flatMap { $0.isEmpty ? nil : $0 }
+        if let id = attributes["access_key_id"], let secret = attributes["secret_access_key"], id != "", secret != "" {
+            keys = Keys(id: id, secret: secret, sessionToken: token)
+        }
+        _ = try attributes.positive("upload_parallelism")
+        attemptsMax = try attributes.positive("retry_max_attempts") ?? .max
+        if let mode = attributes["retry_mode"], !["standard", "adaptive"].contains(mode) {
+            throw .value(
+                name: "retry_mode", value: mode, remedy: "retry_mode must be \"standard\" or \"adaptive\"")
+        }
+        guard var endpoint = attributes["endpoint_url"], !endpoint.isEmpty else { return }
+        while endpoint.hasSuffix("/") { endpoint.removeLast() }
+        guard endpoint.hasPrefix("https://") || endpoint.hasPrefix("http://") else {
+            throw .value(
+                name: "endpoint_url", value: endpoint, remedy: "use an address that begins with https:// or http://")
+        }
+        self.endpoint = endpoint
+    }
+
+    /// Scheme, host and, if it stands there, the path of the bucket.
+    package var origin: (scheme: String, host: String, path: String) {
+        guard let endpoint, let start = endpoint.firstRange(of: "://") else {
+            // A certificate for all buckets does not count for names with dots.
+            return bucket.contains(".")
+                ? ("https://", "s3.\(region).amazonaws.com", "/" + bucket)
+                : ("https://", "\(bucket).s3.\(region).amazonaws.com", "")
+        }
+        let scheme = String(endpoint[..<start.upperBound])
+        let rest = endpoint[start.upperBound...]
+        let host = String(rest.prefix { $0 != "/" })
+        let path = String(rest.dropFirst(host.count))
+        return usesPathStyle ? (scheme, host, path + "/" + bucket) : (scheme, bucket + "." + host, path)
+    }
+}

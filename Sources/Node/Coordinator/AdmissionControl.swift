@@ -1,0 +1,36 @@
+internal import Execution
+internal import LLB
+internal import Solver
+
+/// Bounds the vertices that a home gives to nodes at once, in all and for each build.
+///
+/// The rest waits here, where builds take turns as they do for slots, and fills no node's queue.
+struct AdmissionControl: Sendable {
+    /// With the spare places fewer than the streams of one link, and than `SlotQueue.waitingMaxDefault`.
+    static let verticesMax = 512
+
+    /// The home's builds and their graphs bound the vertices that wait.
+    private let places = Slots(count: verticesMax, spare: SlotQueue.spareSlots(beside: verticesMax), waitingMax: .max)
+
+    /// Calls `body` when it is the work's turn; throws `CancellationError` when the task is cancelled before.
+    func passing<T: Sendable>(_ work: Dispatcher.Work, _ body: @Sendable () async -> T) async throws -> T {
+        let (build, terms) = work.terms
+        var request = SlotRequest(build: build, priority: terms.priority)
+        // Only steps count against the build's limit.
+        if case .exec = work.vertex.operation.op {
+            request.stepsMax = terms.stepsMax
+        } else {
+            request.build += " files"
+        }
+        let notice: Slots.Notice = { [feed = work.feed] wait, _, isOver in
+            let line =
+                if case .limit(let steps) = wait {
+                    "waiting for another step of this build, whose max-parallelism is \(steps)"
+                } else {
+                    "waiting for one of the \(Self.verticesMax) steps that the build's home node has under way"
+                }
+            feed.status(id: line, name: "", current: 0, total: 0, done: isOver)
+        }
+        return try await places.withSlot(request, notice: notice) { _ in await body() }
+    }
+}

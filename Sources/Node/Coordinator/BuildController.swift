@@ -1,0 +1,178 @@
+internal import ClusterModel
+internal import DockerfileFrontend
+internal import Execution
+package import DashboardModel
+internal import OCI
+internal import Cluster
+package import Interfaces
+internal import Provenance
+internal import Solver
+internal import Synchronization
+internal import Telemetry
+
+/// The builds of this node's clients: those that run, and reports of the last ones that are over.
+package final class BuildController: BuildBackend {
+    /// Reports of builds that are over and kept for `explain`.
+    private static let reportsMax = 100
+    /// Builds that run at once: each holds a graph, and has steps that wait.
+    private static let buildsMax = 4_096
+
+    private struct State {
+        var running: [String: Build] = [:]
+        /// Why no build may begin any more; nil while they may.
+        var stopReason: String?
+        var reports: [BuildReport] = []
+    }
+
+    /// Devices, emulators and peers come and go while the node runs.
+    package var worker: WorkerDescription {
+        var worker = description
+        worker.devices = devices()
+        worker.platforms += home.placer.platforms.filter { !description.platforms.contains($0) }
+        return worker
+    }
+
+    private let description: WorkerDescription
+    private let devices: @Sendable () -> [WorkerDescription.Device]
+    private let home: Coordinator
+    /// What this node is called in reports.
+    private let name: String
+    private let state = Mutex(State())
+    /// The live page; pending where there is none.
+    package let audience = Promise<any BuildAudience>()
+
+    /// `name` is what this node is called; `worker` describes the node to clients, and `devices` are those that its steps
+    /// may have now.
+    package init(
+        home: Coordinator, name: String, worker: WorkerDescription,
+        devices: @escaping @Sendable () -> [WorkerDescription.Device]
+    ) {
+        var described = worker
+        described.dockerfileVersion = DockerfileBuild.version
+        description = described
+        self.devices = devices
+        self.home = home
+        self.name = name
+    }
+
+    /// Registers a build; nothing of it runs yet.
+    ///
+    /// - Throws: `BuildError` when it asks for an entitlement that no node allows, when its reference is in use, when its
+    ///   priority or limit means nothing, or when the node stops or leads too many builds.
+    package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
+        // A node's devices are for steps, if the client of the build agrees.
+        for name in request.entitlements.sorted()
+        where name != "device" && !name.hasPrefix("device=") && !home.placer.isAllowed(name) {
+            var constraints = PlacementConstraints()
+            constraints.entitlements = NodeCapabilities.entitlementNames.filter { $0 == name }
+            let reason = await home.placer.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
+        }
+        _ = try ProvenanceWriter.options(of: request)
+        _ = try SBOMScan.request(request.attributes)
+        let terms = try BuildLimits(options: request.attributes)
+        let build = Build(request, node: home) { [weak self] build in self?.ended(build) }
+        if build.isShown, let link = try? await audience.outcome?.get().link(to: request.reference) {
+            build.progress.keep(link: link)
+        }
+        let isNew = try state.withLock { state in
+            if let reason = state.stopReason { throw BuildError(reason) }
+            guard state.running.count < Self.buildsMax else {
+                throw BuildError(
+                    "\(name) leads \(Self.buildsMax) builds, and takes no more; use another node, or build later")
+            }
+            guard state.running[request.reference] == nil else { return false }
+            state.running[request.reference] = build
+            return true
+        }
+        guard isNew else { throw BuildError("build \(request.reference) is running already") }
+        let imports = build.open(request.cacheImports)
+        await home.solver.begin(
+            request.reference,
+            SolverShell.Client(
+                session: request.session, entitlements: request.entitlements, progress: build.progress,
+                findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
+                firstRuns: StepPlaces(options: request.attributes), terms: terms, traits: request.client,
+                link: build.link, copies: request.client.hasOtherNodes ? home.resultCopies(request.reference) : nil,
+                crashes: crashes(of: build)))
+        if let timeout = terms.timeout { stop(build, after: timeout) }
+        return build
+    }
+
+    private func crashes(of build: Build) -> StepCrashes {
+        let client = build.request.client
+        return StepCrashes(coordinator: home.dialer.selfID, earlier: client.crashes) {
+            [log = build.progress.log] attempt, counts in
+            guard client.hasOtherNodes else { return }
+            let status = StatusProgress(
+                id: attempt.text, vertex: Digest.of([]), name: StepAttempt.statusName, current: counts ? 1 : 0,
+                timestamp: UnixTime.now())
+            log.append(.status(status))
+        }
+    }
+
+    /// Fails the build when it has run for `timeout`, at this node and at its earlier coordinators.
+    private func stop(_ build: Build, after timeout: Duration) {
+        home.jobs.start(Self.timeoutJob(of: build), for: .current) {
+            guard (try? await Task.sleep(for: timeout - build.request.client.elapsed)) != nil else { return }
+            await build.stop(
+                reason: "the build ran longer than its timeout of \(timeout.components.seconds) s; "
+                    + "if it does not hang, raise --timeout (build argument PEERBUILD_TIMEOUT)")
+        }
+    }
+
+    private static func timeoutJob(of build: Build) -> String { "timeout of build " + build.request.reference }
+
+    /// The builds that run, as the live page shows them.
+    package var stories: [BuildStory] { state.withLock { Array($0.running.values) }.compactMap(\.story) }
+
+    private func ended(_ build: Build) {
+        home.jobs.cancel(Self.timeoutJob(of: build))
+        if let story = build.story {
+            let saved = build.progress.changeStory { $0.imageBytes } &- story.registryBytes
+            try? audience.outcome?.get().ended(story, registryBytesSaved: max(0, saved))
+        }
+        state.withLock { $0.running[build.request.reference] = nil }
+        guard !build.request.isInternal else { return }
+        let report = report(of: build)
+        let cached = build.progress.view(reference: report.reference, home: name).cached
+        home.solver.records.meters.note { meters in
+            meters.savedByCache += UInt64(cached)
+            meters.savedBySharing += UInt64(report.vertices.count { $0.outcome == .merged })
+        }
+        state.withLock { state in
+            state.reports.append(report)
+            if state.reports.count > Self.reportsMax { state.reports.removeFirst() }
+        }
+    }
+
+    private func report(of build: Build) -> BuildReport {
+        build.progress.report(reference: build.request.reference, home: name, name: home.dialer.name(of:))
+    }
+
+    /// Ends all builds for a reason that their clients hear, and lets none begin any more.
+    package func stop(reason: String) async {
+        let running = state.withLock { state in
+            state.stopReason = reason
+            return Array(state.running.values)
+        }
+        for build in running { await build.stop(reason: reason) }
+    }
+
+    /// The builds that run, without probes of clients, the oldest first.
+    package var views: [BuildView] {
+        let running = state.withLock { Array($0.running.values) }
+        return running.filter { !$0.request.isInternal }.map {
+            $0.progress.view(reference: $0.request.reference, home: name)
+        }.sorted { $0.started < $1.started }
+    }
+
+    /// Where the build's vertices ran, and why; without a reference that of the build that ended last.
+    package func report(of reference: String?) -> BuildReport? {
+        state.withLock { state in
+            guard let reference, !reference.isEmpty else { return state.reports.last }
+            if let running = state.running[reference] { return report(of: running) }
+            return state.reports.last { $0.reference == reference }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+internal import ClusterModel
+internal import ContentStore
+package import Execution
+package import Images
+package import Logging
+package import OCI
+package import Cluster
+package import Interfaces
+package import Provenance
+internal import Registry
+internal import Snapshots
+internal import Worker
+
+/// The parts of a node that lead the builds of its own clients.
+package struct Coordinator: Sendable {
+    let dialer: any PeerDialer
+    package let solver: SolverShell
+    /// Finds free slots for the steps in this node's queue, whoever their home is.
+    package let scout: Rebalancer
+    /// Keeps and shares the run times of steps.
+    package let times: StepTimes
+    let snapshots: SnapshotStore
+    let blobs: ContentStore
+    var fetcher: LayerFetcher
+    let integrity: StoreIntegrity
+    let pushes: ImagePushService
+    let metadata: SourceMetadata
+    /// Digests of what operations read, for this node's builds and for peers that ask.
+    package let contents: ContentDigests
+    package let local: LocalSources
+    /// Copies of them, for other homes.
+    package let copies: ContextCopies
+    package let downloads: HTTPSource
+    /// What made the inputs that builds give each other.
+    let madeInputs = InputProvenance()
+    let exportDirectory: String
+    let platforms: [Platform]
+    /// Whether members may ask for secrets and logins of this node's clients: only those that have proved a cluster key.
+    let givesSecrets: Bool
+    /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
+    let steps: ContainerExecutor
+    let capabilities: LocalCapabilities
+    let placer: SchedulerShell
+    private let nodeWait: NodeWait
+    let disk: GarbageCollector
+    let jobs: TaskRegistry
+    /// Makes the giver of copies for the build with a reference; nil if this node gives none.
+    let resultCopies: @Sendable (String) -> CheckpointReplicator?
+    let logger: Logger
+
+    /// What the node's operator adds to the provenance of builds.
+    let provenanceFields: OperatorFields
+    let frontends: FrontendRestrictions
+
+    /// Makes the directories of downloads and contexts below the root, if they are not there.
+    ///
+    /// `platforms` are those that this node runs steps for. Without `copiesContexts` it gives no other node a copy of a
+    /// client's directory or of a running build's results, and looks for none.
+    package init(
+        stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
+        givesSecrets: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: OperatorFields,
+        frontends: FrontendRestrictions,
+        logger: Logger
+    ) throws {
+        dialer = cluster
+        (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        (fetcher, pushes) = (executing.fetcher, executing.pushes)
+        integrity = executing.integrity
+        exportDirectory = stores.root + "/exports"
+        self.platforms = platforms
+        self.givesSecrets = givesSecrets
+        self.provenanceFields = provenanceFields
+        self.frontends = frontends
+        self.logger = logger
+        self.jobs = jobs
+        (steps, disk) = (executing.executor.steps, executing.disk)
+        capabilities = executing.executor.capabilities
+        resultCopies = {
+            copiesContexts
+                ? CheckpointReplicator(build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
+        }
+
+        let layouts = OCILayoutSource(loader: executing.loader)
+        downloads = try HTTPSource(
+            content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
+            limits: executing.pushes.push.registry.limits)
+        copies = ContextCopies(
+            dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
+        local = try LocalSources(
+            root: stores.root + "/contexts", snapshots: snapshots, copies: copiesContexts ? copies : nil,
+            integrity: integrity)
+        contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
+        metadata = SourceMetadata(
+            images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
+        scout = Rebalancer(waiting: executing.executor.waiting, slots: executing.slots, dialer: cluster)
+        placer = SchedulerShell(
+            dialer: cluster, snapshots: snapshots, slots: executing.slots, steps: scout.waiting, cluster: cluster,
+            fitness: executing.fitness, capabilities: executing.executor.capabilities)
+        nodeWait = NodeWait(timeout: placementTimeout, placer: placer)
+        times = StepTimes(placer: placer, dialer: cluster, jobs: jobs)
+        solver = SolverShell(
+            records: executing.records,
+            sources: SourceIdentification(
+                images: executing.images, layouts: layouts, downloads: downloads,
+                repositories: executing.repositories, local: local, contents: contents, dialer: cluster,
+                records: executing.records, disk: executing.disk),
+            contents: contents,
+            dispatcher: Dispatcher(
+                placer: placer, nodeWait: nodeWait, times: times, executor: executing.executor, dialer: cluster,
+                keepsSecrets: !givesSecrets,
+                logger: logger),
+            jobs: jobs, dialer: cluster, leases: executing.leases, logger: logger)
+    }
+
+    /// The steps of this node's builds that wait for a node, by the architecture that they need.
+    package var unplacedSteps: [String: Int] { nodeWait.waiting }
+
+    /// Answers questions of steps on other nodes for this node's clients.
+    package var sessions: SessionServer {
+        SessionServer(session: { [solver] asker in await solver.session(of: asker) }, givesSecrets: givesSecrets)
+    }
+
+    /// Exports what this node holds for other home nodes: to registries, and to the clients of those nodes.
+    package var exports: ImagePushService {
+        var exports = pushes
+        exports.exportToClient = { try await Export.serve($0, for: $1, at: self, progress: $2) }
+        return exports
+    }
+}

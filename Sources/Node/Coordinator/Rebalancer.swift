@@ -1,0 +1,47 @@
+internal import ClusterModel
+internal import Execution
+internal import Gossip
+internal import Cluster
+internal import Solver
+
+/// Looks for free slots elsewhere while steps wait in this node's queue: carries out what `RebalancePolicy` decides.
+package struct Rebalancer: Sendable {
+    let waiting: WaitingSteps
+    let slots: Slots
+    let dialer: any PeerDialer
+
+    /// Looks until the task is cancelled; a node without a queue asks nobody.
+    package func run() async {
+        var relief = RebalancePolicy(node: dialer.selfID)
+        for await _ in waiting.arrivals {
+            while waiting.hasMovable, (try? await Task.sleep(for: RebalancePolicy.period)) != nil {
+                let peers = dialer.livePeers.filter { $0.slots > 0 }.map(SchedulerShell.known)
+                var event: RebalancePolicy.Event? = .due(waiting.movable, peers: peers)
+                while let next = event { event = await carryOut(relief.handle(next, at: waiting.now)) }
+            }
+        }
+    }
+
+    /// What the round hears next; nil when it is over.
+    private func carryOut(_ effects: [RebalancePolicy.Effect]) async -> RebalancePolicy.Event? {
+        for effect in effects {
+            switch effect {
+            case .giveBack(let number, let node): waiting.giveBack(number, to: node)
+            case .ask(let question):
+                let others = await SchedulerShell.offers(of: question, dialer, within: RebalancePolicy.answerLimit)
+                return .offered(await ownOffer(question) + others)
+            }
+        }
+        return nil
+    }
+
+    /// The wait that the step still has here, if the question asks for it.
+    private func ownOffer(_ question: PlacementQuestion) async -> [Candidate] {
+        guard question.asksHome, let step = question.step?.outlook else { return [] }
+        let load = slots.current
+        var offer = Candidate(
+            peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)
+        offer.waitSeconds = await waiting.expectedWait(of: step, for: slots, isWaiting: true)
+        return [offer]
+    }
+}

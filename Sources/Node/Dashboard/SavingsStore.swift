@@ -1,0 +1,83 @@
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+internal import DashboardModel
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Synchronization
+
+/// Counts what the builds of this node did not have to do, and keeps that over a restart.
+final class SavingsStore: Sendable {
+    /// For a holder to say what its steps took.
+    private static let answerLimit = Duration.seconds(3)
+    /// Holders that are asked for one build, those with the most keys first.
+    private static let holdersMax = 8
+
+    private let path: String
+    private let costs: StepCosts
+    private let dialer: any PeerDialer
+    private let state: Mutex<(hours: HourlySavings, isWritten: Bool)>
+
+    init(path: String, costs: StepCosts, dialer: any PeerDialer) {
+        self.path = path
+        self.costs = costs
+        self.dialer = dialer
+        state = Mutex((HourlySavings(text: (try? String(contentsOfFile: path, encoding: .utf8)) ?? ""), true))
+    }
+
+    var line: ItemLine { state.withLock { $0.hours.line } }
+
+    /// Counts a build that is over; the time of a cached step is in its record, at whichever node ran it.
+    func count(_ story: BuildStory, registryBytes: Int64) async {
+        var counts = HourlySavings.Counts()
+        (counts.builds, counts.registryBytes) = (1, registryBytes)
+        var (keys, nodes) = ([Digest](), [String?]())
+        for step in story.steps where step.kind == .run {
+            switch step.state(in: story.summary.reference) {
+            case .ran: counts.ran += 1
+            case .here, .peer, .cached, .shared:
+                counts.saved += 1
+                guard let key = step.trail.key else { continue }
+                keys.append(key)
+                nodes.append(step.report?.node)
+            case .pending, .queued, .running, .following, .loaded, .failed, .cancelled: break
+            }
+        }
+        counts.savedMilliseconds = await milliseconds(of: keys, foundAt: nodes)
+        state.withLock { state in
+            state.hours.add(counts, at: UnixTime.now())
+            state.isWritten = false
+        }
+    }
+
+    /// `nodes` are asked beside the holders that the cache map names, which knows nothing of a step that has just ended.
+    private func milliseconds(of keys: [Digest], foundAt nodes: [String?]) async -> Int64 {
+        var known = keys.map(milliseconds(of:))
+        var wanted: [PeerID: [Int]] = [:]
+        let peers = dialer.livePeers
+        let unknown = keys.indices.filter { known[$0] == 0 }
+        for (index, holders) in zip(unknown, await costs.holders(unknown.map { keys[$0] })) {
+            for peer in peers where peer.name == nodes[index] || holders.contains(peer.id) {
+                wanted[peer.id, default: []].append(index)
+            }
+        }
+        for (holder, all) in wanted.sorted(by: { $0.value.count > $1.value.count }).prefix(Self.holdersMax) {
+            let indices = all.filter { known[$0] == 0 }.prefix(LiveRequest.keysMax)
+            guard !indices.isEmpty else { continue }
+            let request = LiveRequest.costs(indices.map { keys[$0] })
+            var answer = ByteReader(await request.answer(of: holder, dialer, within: Self.answerLimit) ?? [])
+            for index in indices { known[index] = (try? answer.read(UInt32.self)) ?? 0 }
+        }
+        return known.reduce(0) { $0 + Int64($1) }
+    }
+
+    /// The time that the step of a key took by this node's record; 0 when that is not known here.
+    func milliseconds(of key: Digest) -> UInt32 { UInt32(exactly: (costs.seconds(key) * 1_000).rounded(.up)) ?? 0 }
+
+    /// Writes what has changed; a full disk costs the counts only.
+    func write() {
+        guard let text = state.withLock({ exchange(&$0.isWritten, with: true) ? nil : $0.hours.text }) else { return }
+        try? Data(text.utf8).write(to: URL(filePath: path))
+    }
+}

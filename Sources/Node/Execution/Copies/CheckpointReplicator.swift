@@ -1,0 +1,91 @@
+package import CacheMap
+internal import ClusterModel
+internal import Gossip
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import CacheRecords
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+
+/// Gives another node the results that only the home of one build has: the shell of `CheckpointPolicy`.
+package final class CheckpointReplicator: Sendable {
+    /// Nodes that are offered one batch: a later one may have the base image that the first one lacks.
+    private static let takersMax = 3
+
+    private let build: Digest
+    private let store: RecordStore
+    private let executor: Executor
+    private let mounts: ClusterMounts
+    /// Ids of the cache mounts that the build's steps have used on this node.
+    private let usedMounts = Mutex<Set<String>>([])
+    private let results = Mutex(CheckpointPolicy())
+    /// The end of the last copy, and how long a step waits for it.
+    private let last = Mutex<(end: Promise<Void>, until: ContinuousClock.Instant)?>(nil)
+
+    /// Begins for the build with this reference.
+    package init(build: String, stores: NodeStores, executor: Executor, mounts: ClusterMounts) {
+        self.build = Digest.of(build.utf8)
+        store = stores.records
+        self.executor = executor
+        self.mounts = mounts
+    }
+
+    /// Runs a step of the build at this node, once earlier results have their copy or that takes too long.
+    ///
+    /// The step's result will be recorded under `key`; `mountIDs` are the ids of its cache mounts.
+    package func running(
+        _ key: CacheKey, mountIDs: [String], _ step: () async throws -> StepRequest.Outcome
+    ) async throws -> StepRequest.Outcome {
+        var made: (key: CacheKey, seconds: Double)?
+        begin(results.withLock { $0.placed() })
+        defer { begin(results.withLock { $0.ended(making: made) }) }
+        if let (end, until) = last.withLock({ $0 }), end.outcome == nil, until > .now {
+            _ = try await withTimeLimit(until - .now) { try await end.value }
+        }
+        let outcome = try await step()
+        usedMounts.withLock { $0.formUnion(mountIDs) }
+        if case .finished(_, merged: false, _, let seconds) = outcome { made = (key, seconds) }
+        return outcome
+    }
+
+    private func begin(_ batch: CheckpointPolicy.Batch?) {
+        guard let batch else { return }
+        let end = Promise<Void>()
+        last.withLock { $0 = (end, .now + batch.patience) }
+        executor.jobs.start { [self] in
+            if await !give(batch) { results.withLock { $0.refused(batch) } }
+            end.fulfil(())
+        }
+    }
+
+    /// Whether a node keeps all of the batch now.
+    private func give(_ batch: CheckpointPolicy.Batch) async -> Bool {
+        // A result that outlived its writes to a cache mount would keep its step from writing them again.
+        let giver = MountGiver(mounts)
+        await giver.pass(only: usedMounts.withLock(\.self))
+        guard await giver.left == 0 else { return false }
+        let offers = batch.keys.compactMap { key -> Peerbuild_Peer_V1_CopyOffer? in
+            guard let record = try? store.record(for: key), let aliases = try? store.aliasesWithReads(of: key) else {
+                return nil
+            }
+            var offer = CopyCall.offer(record, aliases: aliases)
+            offer.bytesMax = batch.bytesMax
+            return offer
+        }
+        // One order for the build, so that each batch stands on the layers of the one before.
+        let takers = executor.dialer.livePeers.filter { !$0.load.isDraining }.map(\.id).sorted {
+            RendezvousHash.weight(of: $0, for: build) > RendezvousHash.weight(of: $1, for: build)
+        }
+        for taker in takers.prefix(Self.takersMax) {
+            let kept = Mutex(0)
+            try? await CopyCall(dialer: executor.dialer, taker: taker).give(offers) { _, answer in
+                if answer.refusal.isEmpty { kept.withLock { $0 += 1 } }
+            }
+            if kept.withLock({ $0 }) == offers.count { return true }
+        }
+        return false
+    }
+}

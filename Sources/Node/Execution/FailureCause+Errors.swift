@@ -1,0 +1,72 @@
+package import ClusterModel
+internal import ContentStore
+internal import Files
+internal import Glibc
+internal import Images
+internal import Interfaces
+internal import Registry
+internal import Snapshots
+internal import Solver
+internal import Worker
+
+/// Whose fault an error is, as far as it says so itself.
+///
+/// What the build or its definition has done wrong is the work's own; full and failing disks are the node's. All others are
+/// unclear: another node tries, once.
+extension FailureCause {
+    /// Takes an error of no known kind as unclear.
+    package init(of error: any Error) {
+        switch error {
+        case let failure as VertexFailure: self = failure.blame
+        case is any ClientFault: self = .work
+        case let error as OperationError: self = Self.of(error)
+        case let error as SnapshotError: self = Self.of(error)
+        case let error as SystemError: self = Self.of(error)
+        case ContentStoreError.diskFull: self = .node(.disk)
+        case ContentStoreError.system(_, _, let code): self = Self.ofDisk(code)
+        case let error as RegistryError: self = error.isPassing || error.kind == .tls ? .unclear : .work
+        case ExportError.file, ExportError.missingBlob: self = .unclear
+        case ImageError.unresolved, ImageError.missing: self = .unclear
+        case is ImageError, is ExportError, is HTTPSourceError: self = .work
+        default: self = .unclear
+        }
+    }
+
+    private static func of(_ error: OperationError) -> FailureCause {
+        switch error {
+        case .exit, .notFound, .secretNotFound, .sshAgentNotFound, .userNotFound, .groupNotFound, .entitlementMissing,
+            .invalid, .unsupported:
+            .work
+        case .limitExceeded(.disk(let limit), _, _): limit.isReducedByFullDisk ? .node(.disk) : .work
+        case .limitExceeded: .work
+        case .diskFull: .node(.disk)
+        case .runtimeMissing: .node(.runtime)
+        case .deviceMissing: .node(.device)
+        case .needsRoot: .node(.privileges)
+        case .notStarted, .platformUnsupported: .unclear
+        case .system(let error): isOfPaths(error.code) ? .work : of(error)
+        }
+    }
+
+    private static func of(_ error: SnapshotError) -> FailureCause {
+        switch error {
+        case .diskFull: .node(.disk)
+        case .system(let call, _, let code): of(SystemError(call, code: code))
+        case .tooManyLayers, .unsupported: .work
+        case .unknownLayer, .layerInUse, .corruptLayer, .manifest: .unclear
+        }
+    }
+
+    private static func of(_ error: SystemError) -> FailureCause {
+        error.rootlessObstacle == nil ? ofDisk(error.code) : .node(.privileges)
+    }
+
+    private static func ofDisk(_ code: Int32) -> FailureCause {
+        [ENOSPC, EDQUOT, EROFS, EIO].contains(code) ? .node(.disk) : .unclear
+    }
+
+    /// Errors that come of the trees that an operation works on: the same everywhere.
+    private static func isOfPaths(_ code: Int32) -> Bool {
+        [ENOENT, ENOTDIR, EISDIR, EEXIST, ENOTEMPTY, ELOOP, ENAMETOOLONG].contains(code)
+    }
+}

@@ -1,0 +1,142 @@
+internal import Synchronization
+
+/// A bounded queue between one task that sends and one that receives; a sender waits while it is full.
+package final class BoundedChannel<Element: Sendable>: Sendable {
+    private struct State {
+        var buffer: [Element] = []
+        var end: Result<Void, any Error>?
+        var receiver: CheckedContinuation<Void, Never>?
+        var sender: CheckedContinuation<Void, Never>?
+        var watcher: CheckedContinuation<Void, Never>?
+
+        /// Not by key path: the runtime builds that of a generic type anew at each use.
+        subscript(role: Role) -> CheckedContinuation<Void, Never>? {
+            get {
+                switch role {
+                case .receiver: receiver
+                case .sender: sender
+                case .watcher: watcher
+                }
+            }
+            set {
+                switch role {
+                case .receiver: receiver = newValue
+                case .sender: sender = newValue
+                case .watcher: watcher = newValue
+                }
+            }
+        }
+    }
+
+    private enum Role { case receiver, sender, watcher }
+
+    private let capacity: Int
+    private let state = Mutex(State())
+
+    /// - Parameter capacity: How many elements may wait; at least 1.
+    package init(capacity: Int) {
+        precondition(capacity > 0, "a handoff of capacity \(capacity) passes nothing on")
+        self.capacity = capacity
+    }
+
+    /// Adds an element, after waiting for room; false when it was dropped, since either side has said that this is the end.
+    ///
+    /// - Throws: `CancellationError`.
+    @discardableResult
+    package func send(_ element: Element) async throws -> Bool {
+        while true {
+            try Task.checkCancellation()
+            let (isSent, receiver) = state.withLock { state -> (Bool?, CheckedContinuation<Void, Never>?) in
+                guard state.end == nil else { return (false, nil) }
+                guard state.buffer.count < capacity else { return (nil, nil) }
+                state.buffer.append(element)
+                return (true, state.receiver.take())
+            }
+            receiver?.resume()
+            if let isSent { return isSent }
+            await wait(as: .sender) { $0.end == nil && $0.buffer.count >= self.capacity }
+        }
+    }
+
+    /// Says that nothing more comes, with the error that `next` throws once the buffer is empty.
+    package func finish(throwing error: (any Error)? = nil) {
+        let waiters = state.withLock { state -> [CheckedContinuation<Void, Never>?] in
+            if state.end == nil { state.end = error.map { .failure($0) } ?? .success(()) }
+            return [state.receiver.take(), state.sender.take(), state.watcher.take()]
+        }
+        for waiter in waiters { waiter?.resume() }
+    }
+
+    /// The next element; nil at the end.
+    ///
+    /// - Throws: What `finish` was given, `CancellationError`.
+    package func next() async throws -> Element? {
+        try await take { buffer in buffer.removeFirst() }
+    }
+
+    /// All elements that wait, at least one; nil at the end.
+    package func takeAll() async throws -> [Element]? {
+        try await take { buffer in
+            defer { buffer.removeAll() }
+            return buffer
+        }
+    }
+
+    /// Lets the receiver wait until `finish` is called, without taking an element.
+    ///
+    /// - Throws: `CancellationError`.
+    package func waitForEnd() async throws {
+        while state.withLock({ $0.end == nil }) {
+            try Task.checkCancellation()
+            await wait(as: .watcher) { $0.end == nil }
+        }
+    }
+
+    private func take<Taken>(_ body: (inout [Element]) -> Taken) async throws -> Taken? {
+        while true {
+            try Task.checkCancellation()
+            let (taken, end, sender) = state.withLock {
+                state -> (Taken?, Result<Void, any Error>?, CheckedContinuation<Void, Never>?) in
+                guard !state.buffer.isEmpty else { return (nil, state.end, nil) }
+                return (body(&state.buffer), nil, state.sender.take())
+            }
+            sender?.resume()
+            if let taken { return taken }
+            if let end {
+                try end.get()
+                return nil
+            }
+            await wait(as: .receiver) { $0.end == nil && $0.buffer.isEmpty }
+        }
+    }
+
+    /// Suspends while `mustWait` holds, until the other side or a cancellation wakes it.
+    private func wait(
+        as role: Role, while mustWait: @Sendable (State) -> Bool
+    ) async {
+        await withTaskCancellationHandler {
+            await withCheckedContinuation { continuation in
+                let waits = state.withLock { state in
+                    guard mustWait(state), !Task.isCancelled else { return false }
+                    precondition(state[role] == nil, "a handoff has one sender and one receiver")
+                    state[role] = continuation
+                    return true
+                }
+                if !waits { continuation.resume() }
+            }
+        } onCancel: {
+            state.withLock { $0[role].take() }?.resume()
+        }
+    }
+}
+
+extension BoundedChannel: AsyncSequence {
+    package struct AsyncIterator: AsyncIteratorProtocol {
+        fileprivate let handoff: BoundedChannel
+
+        package mutating func next() async throws -> Element? { try await handoff.next() }
+    }
+
+    /// Iterates over what `next` gives: an element goes to one iterator only.
+    package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(handoff: self) }
+}

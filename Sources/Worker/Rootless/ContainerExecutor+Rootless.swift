@@ -1,0 +1,79 @@
+internal import Files
+internal import Glibc
+internal import LLB
+
+/// Steps at a rootless node run as they would at any other, or not at all.
+extension ContainerExecutor {
+    /// The limits of setrlimit(2) by their numbers.
+    private static let limitNames = [
+        "cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as", "locks", "sigpending",
+        "msgqueue", "nice", "rtprio", "rttime",
+    ]
+
+    /// Whether this process runs in a user namespace instead of as the machine's root.
+    package static var isRootless: Bool { UserNamespace.current != nil }
+
+    /// The remedy for a rootless node in a container that masks paths of `/proc`; empty for other nodes.
+    var maskedProcRemedy: String {
+        guard Self.isRootless, !configuration.sharesPIDNamespace,
+            FileDescriptor.text(at: "/proc/self/mountinfo")?.split(separator: " ").contains("/proc/sys") == true
+        else { return "" }
+        return "; the container masks paths of /proc: unmask them, or start the node with --no-process-sandbox"
+    }
+
+    /// What an operator should know of a rootless node; nil for others.
+    package static var rootlessSummary: String? {
+        guard let namespace = UserNamespace.current else { return nil }
+        return "this node is rootless, with the ids 0 to \(namespace.idCount - 1) for files and steps"
+            + (DelegatedGroup.steps == nil ? "; it cannot measure or limit steps: \(groupRemedy)" : "")
+    }
+
+    private static let groupRemedy =
+        "give it a control group of version 2 (`systemd-run --user --scope -p Delegate=yes peerbuild ...`)"
+
+    /// Sets the limits of a container at a rootless node.
+    ///
+    /// - Throws: `OperationError.needsRoot` for a container that this node cannot make as it is specified.
+    func admitWithoutRoot(
+        _ specification: ContainerSpecification, _ runtime: ContainerRuntime, _ groups: ControlGroups
+    ) throws(OperationError) {
+        guard let namespace = UserNamespace.current else { return }
+        guard runtime.canLeaveGroups else { throw .needsRoot("a rootless node needs crun: install the package crun") }
+        guard !specification.isInsecure else {
+            throw .needsRoot("a rootless node cannot run a step with security.insecure")
+        }
+        guard specification.devices.isEmpty else { throw .needsRoot("a rootless node cannot give devices to a step") }
+        if case .none(let reason?) = specification.network {
+            throw .needsRoot("the step would have no network: \(reason); or build with `--network none`")
+        }
+        let user = specification.user
+        if let id = ([user.uid, user.gid] + user.supplementaryGroups).first(where: { Int($0) >= namespace.idCount }) {
+            throw .needsRoot("the step runs with the id \(id), and \(namespace.idLimit)")
+        }
+        guard groups.path.hasPrefix(configuration.controlGroupParent + "/") else {
+            throw .needsRoot(
+                "a rootless node cannot run a step below another control group: build without --cgroup-parent")
+        }
+        for limit in specification.ulimits { try Self.check(limit) }
+        guard let resources = specification.resources else { return }
+        for (file, value) in DelegatedGroup.settings(for: resources) {
+            guard DelegatedGroup.contains(groups),
+                StepCgroup.write([value], to: "\(ControlGroups.root)\(groups.path)/\(file)")
+            else {
+                throw .needsRoot(
+                    "a rootless node cannot set the step's \(file) to \(value): build without that limit, or "
+                        + "\(Self.groupRemedy) with the controller \(file.prefix { $0 != "." })")
+            }
+        }
+    }
+
+    private static func check(_ limit: Pb_Ulimit) throws(OperationError) {
+        var own = rlimit()
+        guard let number = limitNames.firstIndex(of: limit.name.lowercased()),
+            getrlimit(__rlimit_resource_t(number), &own) == 0, UInt(truncatingIfNeeded: limit.hard) > own.rlim_max
+        else { return }
+        throw .needsRoot(
+            "a rootless node cannot raise the ulimit \(limit.name) above its own, \(own.rlim_max): ask for less, or "
+                + "start the node with a higher one")
+    }
+}

@@ -1,0 +1,187 @@
+internal import ClusterModel
+package import Files
+internal import Glibc
+internal import LLB
+internal import OCI
+internal import Interfaces
+internal import Snapshots
+internal import Tasks
+internal import Transfer
+
+/// The directories of `RUN --mount=type=cache`: for steps, and for `du` and `prune`.
+extension ContainerExecutor {
+    /// One directory that steps share by name.
+    package struct CacheMount: Sendable {
+        package let name: String
+        package let directory: KeptDirectory
+        package let isInUse: Bool
+    }
+
+    /// A cache mount that a step has.
+    struct HeldCache: Sendable {
+        let lease: CacheMounts.Lease
+        let use: CacheMountUse
+        /// Gives back the lock of the cluster.
+        let unlock: (@Sendable () -> Void)?
+        /// The position of the first mount that shows it.
+        let position: Int
+        /// Nil without a keeper.
+        let plan: CacheMountPlan?
+        /// Whether the keeper knows of the step.
+        var hasEntered = false
+    }
+
+    package func cacheMounts() -> [CacheMount] {
+        caches.kept().map {
+            CacheMount(name: $0.name, directory: KeptDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
+        }
+    }
+
+    /// Removes a directory unless a step has it; returns whether it is gone.
+    package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
+
+    /// Lets a keeper see every use of a cache mount; call it before the first step.
+    package func keepCacheMounts<Keeper: CacheMountKeeper>(by make: (CacheMountShelf) -> Keeper) -> Keeper {
+        let directories = caches.kept().map { caches.directory(at: caches.path(of: $0.name)) }
+        let shelf = CacheMountShelf(directories: directories) { [weak caches] key, reset in
+            guard let caches else { throw CancellationError() }
+            let lease = try await caches.acquire(key, .shared, renewedFor: reset)
+            return (caches.directory(at: lease.path), { caches.release(lease) })
+        }
+        let keeper = make(shelf)
+        caches.keep(by: keeper)
+        return keeper
+    }
+
+    /// Takes each cache directory once, in an order that is the same for all steps: none waits for itself or in a circle.
+    func acquireCaches(_ request: inout Request) async throws {
+        var wanted: [String: (request: CacheMounts.Request, positions: [Int])] = [:]
+        for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
+            guard mount.input < request.inputs.count else {
+                throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
+            }
+            let wish = CacheMounts.Request(
+                mount.cacheOpt, initial: mount.input >= 0 ? name(of: request.inputs[Int(mount.input)]) : nil,
+                selector: mount.selector)
+            wanted[wish.key, default: (wish, [])].request.merge(wish)
+            wanted[wish.key]?.positions.append(position)
+        }
+        guard !wanted.isEmpty else { return }
+        let (context, sources) = (request.context, sources(of: request))
+        do {
+            for (_, (wish, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
+                let isReset = context.ignoresCache || context.resetMounts.contains(wish.id)
+                let use = CacheMountUse(
+                    id: wish.id, key: wish.key, writes: positions.contains { !request.mounts[$0].readonly },
+                    hasInitialContent: request.mounts[positions[0]].input >= 0,
+                    resetBy: isReset && !context.buildID.isEmpty ? context.buildID : nil, sources: sources)
+                let held = try await acquire(wish, use, at: positions[0], context)
+                request.heldCaches.append(held)
+                for position in positions { request.caches[position] = held.lease }
+            }
+            try await enter(&request)
+            try Task.checkCancellation()
+        } catch {
+            for held in request.heldCaches { release(held) }
+            throw error
+        }
+    }
+
+    /// The name of a mount's initial tree in its key.
+    ///
+    /// `uid`, `gid` and `mode` come as a tree of one empty directory. That has another time whenever a node makes it again,
+    /// so only its path, owner and mode count.
+    private func name(of initial: LayerChain) -> String {
+        guard initial.layers.count == 1, initial.layers[0].bytes == 0,
+            let entries = try? snapshots.manifest(of: initial.layers[0].id).entries, entries.count == 1,
+            let only = entries.first, only.isDirectory, only.attributes.isEmpty
+        else { return "\(initial.id)" }
+        return "\(only.path) \(only.uid) \(only.gid) \(only.mode)"
+    }
+
+    /// The files that the build has added to the trees of a step; layers with a blob are those of base images.
+    private func sources(of request: Request) -> StepSources {
+        var sources = StepSources(command: request.op.meta.args)
+        for mount in request.mounts.reversed() + [request.root]
+        where mount.mountType == .bind && request.inputs.indices.contains(Int(mount.input)) {
+            for layer in request.inputs[Int(mount.input)].layers.reversed() where layer.blob == nil {
+                guard let manifest = try? snapshots.manifest(of: layer.id) else { continue }
+                sources.add(
+                    manifest, selector: StepMounts.components(mount.selector), at: StepMounts.components(mount.dest))
+            }
+        }
+        return sources
+    }
+
+    private func acquire(
+        _ wish: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
+    ) async throws -> HeldCache {
+        let (keeper, notice) = (caches.keeper, "waiting for the cache mount \(wish.id), which another step has locked")
+        let unlock = try await WaitNotice.during(notice, context.progress) { _ in
+            wish.sharing == .locked ? try await keeper?.lock(use) : nil
+        }
+        do {
+            // After the lock: its last holder has finished writing.
+            let plan = try await keeper?.prepare(use, context)
+            let lease = try await WaitNotice.during(notice, context.progress) { _ in
+                try await caches.acquire(wish.key, wish.sharing, renewedFor: plan == nil ? use.resetBy : plan?.reset)
+            }
+            return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
+        } catch {
+            unlock?()
+            throw error
+        }
+    }
+
+    /// Makes all directories of a step ready, side by side.
+    private func enter(_ request: inout Request) async throws {
+        let results = await withTaskGroup(of: Result<Int, any Error>.self) { [request] group in
+            for (index, held) in request.heldCaches.enumerated() {
+                group.addTask { [self] in
+                    let create: CacheMountPlan.Create = { [self] in
+                        try await BlockingThread.run { [self] in
+                            try OperationError.ofOperation { try populate(held, of: request) }
+                        }
+                    }
+                    do {
+                        let directory = caches.directory(at: held.lease.path)
+                        if let plan = held.plan { try await plan.enter(directory, create) } else { try await create() }
+                        return .success(index)
+                    } catch { return .failure(error) }
+                }
+            }
+            return await group.reduce(into: [Result<Int, any Error>]()) { $0.append($1) }
+        }
+        for case .success(let index) in results { request.heldCaches[index].hasEntered = true }
+        for case .failure(let error) in results { throw error }
+    }
+
+    /// Creates a directory with its initial content, unless it exists; blocks its thread.
+    private func populate(_ held: HeldCache, of request: Request) throws {
+        let mount = request.mounts[held.position]
+        try caches.populate(held.lease) { path in
+            guard mount.input >= 0 else { return }
+            let view = try snapshots.view(of: request.inputs[Int(mount.input)])
+            defer { view.release() }
+            let source = try StepMounts.locate(mount.selector, in: view.path, wantsDirectory: true)
+            try TreeCopier(.init()).copyContents(of: source, into: path)
+        }
+    }
+
+    /// Gives back what a step had, and notes the use of each directory by one of the mounts that showed it.
+    func releaseCaches(of request: Request) {
+        let now = Int64(time(nil))
+        for held in request.heldCaches {
+            let command = request.op.meta.args.joined(separator: " ")
+            KeptDirectory(path: held.lease.path).noteUse(
+                "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
+            release(held)
+        }
+    }
+
+    private func release(_ held: HeldCache) {
+        if held.hasEntered { caches.keeper?.leave(caches.directory(at: held.lease.path), held.use) }
+        caches.release(held.lease)
+        held.unlock?()
+    }
+}

@@ -1,0 +1,82 @@
+internal import Files
+internal import Glibc
+internal import LLB
+package import Interfaces
+internal import Tasks
+
+/// The checks of `peerbuild doctor` that concern the machine on which steps run.
+extension ContainerExecutor {
+    /// A name server gets this many queries, one a second.
+    private static let queriesMax = 3
+
+    /// Checks the cgroup controllers, the network of steps and the name servers, by using each.
+    package func diagnose() async -> [Finding] {
+        async let names = try? await BlockingThread.run { [dns = configuration.network.dns] in Self.diagnose(dns) }
+        let cgroups = try? await BlockingThread.run { [self] in diagnoseCgroups() }
+        return await [cgroups, diagnoseNetwork(), names].compactMap(\.self)
+    }
+
+    private func diagnoseCgroups() -> Finding {
+        let groups = ControlGroups(path: configuration.controlGroupParent + "/doctor-" + nextID())
+        let isCreated = StepCgroup.make(groups, devices: nil) != nil
+        defer { groups.remove() }
+        let limits = [
+            ("memory", ControlGroups.isUnified ? "memory.max" : "memory.limit_in_bytes"), ("pids", "pids.max"),
+        ]
+        let missing = limits.filter { access(groups.file($1, of: $0), W_OK) != 0 }.map(\.0)
+        if missing.isEmpty {
+            return Finding(.ok, .cgroups, "cgroup \(ControlGroups.isUnified ? "v2" : "v1") limits memory and processes")
+        }
+        let message = "steps have no \(missing.joined(separator: " and no ")) limit, so a step can exhaust the machine"
+        guard UserNamespace.current == nil else {
+            return Finding(.warning, .cgroups, message, remedy: "delegate a cgroup v2 to the node (docs/rootless.md)")
+        }
+        guard isCreated else {
+            return Finding(
+                .error, .cgroups, "no cgroup can be created in \(ControlGroups.root)",
+                remedy: "mount it writable and run the node as root (in Docker: --privileged)")
+        }
+        return Finding(
+            .warning, .cgroups, message,
+            remedy: "enable the controller in \(ControlGroups.root), and in a container keep the image's entrypoint")
+    }
+
+    private func diagnoseNetwork() async -> Finding {
+        guard networks.isNeeded(.unset) else {
+            return Finding(.ok, .firewall, "not checked: the network mode is \(configuration.network.mode.rawValue)")
+        }
+        await probeNetwork(maxAge: .zero)
+        guard let problem = networkProblem else { return Finding(.ok, .firewall, "packets of steps are forwarded") }
+        var finding = Finding(.error, .firewall, describing: problem, separator: ": ")
+        if finding.remedy.isEmpty { finding.remedy = "see the node's log, or use --network-mode host" }
+        return finding
+    }
+
+    private static func diagnose(_ dns: DNSSettings) -> Finding {
+        let servers = ResolverFile.ofTheMachine.overridden(by: dns).nameServers
+        let silent = servers.filter { !answers($0) }
+        guard servers.isEmpty || !silent.isEmpty else {
+            return Finding(.ok, .dns, "name servers answer: " + servers.joined(separator: ", "))
+        }
+        // Not an error: a machine may resolve all names by a proxy or /etc/hosts.
+        return Finding(
+            .warning, .dns,
+            servers.isEmpty
+                ? "/etc/resolv.conf names no name server"
+                : "name servers do not answer: " + silent.joined(separator: ", "),
+            remedy: "name working servers in /etc/resolv.conf or in [dns], and allow UDP port 53 to them")
+    }
+
+    /// Whether the server answers a query for the address of `localhost`, with whatever result (RFC 1035, 4.1).
+    private static func answers(_ server: String) -> Bool {
+        guard let socket = try? NetworkSocket.open(server, "53", SOCK_DGRAM, .connect) else { return false }
+        let query: [UInt8] = [0x70, 0x62, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 9] + Array("localhost".utf8) + [0, 0, 1, 0, 1]
+        return withExtendedLifetime(socket) {
+            (0..<queriesMax).contains { _ in
+                var (request, byte) = (pollfd(fd: socket.number, events: Int16(POLLIN), revents: 0), UInt8(0))
+                return send(socket.number, query, query.count, 0) > 0 && poll(&request, 1, 1_000) > 0
+                    && recv(socket.number, &byte, 1, 0) > 0
+            }
+        }
+    }
+}

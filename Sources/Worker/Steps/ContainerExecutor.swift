@@ -1,0 +1,369 @@
+package import ClusterModel
+internal import Files
+internal import Glibc
+package import LLB
+package import Interfaces
+internal import Processes
+package import Snapshots
+internal import Synchronization
+internal import Tasks
+
+/// Runs the steps of builds (LLB exec ops) in containers.
+///
+/// A cancelled step's container is killed and everything of it removed before `execute` throws `CancellationError`.
+package final class ContainerExecutor: Sendable {
+    /// Longest secret that is taken, as BuildKit has it.
+    static let secretBytesMax = 500 << 10
+    private static let defaultHostname = "buildkitsandbox"
+
+    let configuration: StepExecutorConfiguration
+    let snapshots: SnapshotStore
+    let runDirectory: RunDirectory
+    let caches: CacheMounts
+    let networks: StepNetworks
+    let cgroups: StepCgroups
+    private let steps = Mutex(0)
+    private let sealed = SealedRuntime()
+
+    /// Cleans up what a crash left of earlier steps.
+    package init(configuration: StepExecutorConfiguration, snapshots: SnapshotStore) throws {
+        self.configuration = configuration
+        self.snapshots = snapshots
+        HiddenMounts.coverWithoutRoot()
+        cgroups = StepCgroups(configuration)
+        caches = try CacheMounts(root: "\(configuration.root)/cache-mounts")
+        runDirectory = try RunDirectory(path: "\(configuration.root)/run")
+        networks = try StepNetworks(
+            configuration.network, root: configuration.root, directory: runDirectory.runtimeState)
+    }
+
+    /// Makes ready what the first step would have to wait for; returns at once.
+    package func warmUp() {
+        guard networks.isNeeded(.unset), !networks.isActive else { return }
+        BlockingThread.detach { [networks] in networks.warmUp() }
+    }
+
+    /// Why steps that use the default network have none, with the remedy; nil if no such problem is known.
+    package var networkProblem: String? { networks.problem }
+
+    /// Finds out whether steps get a network, and updates `networkProblem`.
+    ///
+    /// A result that is younger than `maxAge` is reused; nil reuses any.
+    package func probeNetwork(maxAge: Duration?) async {
+        guard networks.isProbeDue(maxAge: maxAge) else { return }
+        try? await BlockingThread.run { [networks] in networks.probe(maxAge: maxAge) }
+    }
+
+    /// The last time that a probe found the network of steps broken.
+    package var networkFailedAt: ContinuousClock.Instant? { networks.failedAt }
+
+    /// Keeps steps from these ports, but those with the node's own network.
+    package func close(_ ports: ClosedPorts) async throws {
+        try await BlockingThread.run { [networks] in try networks.close(ports) }
+    }
+
+    /// Looks whether this machine has got addresses at which ports have to be closed to steps.
+    package func refreshClosedPorts() async throws {
+        guard networks.isActive else { return }
+        try await BlockingThread.run { [networks] in try networks.refresh() }
+    }
+
+    /// Removes what belongs to the executor itself.
+    ///
+    /// No step may be running.
+    package func shutdown() {
+        networks.shutdown()
+        runDirectory.close()
+        ControlGroups(path: configuration.controlGroupParent).remove()
+    }
+
+    /// Whether control groups for steps can be made now.
+    var canMakeGroups: Bool {
+        // A rootless node does without.
+        guard UserNamespace.current == nil else { return true }
+        let groups = ControlGroups(path: configuration.controlGroupParent + "/trial-" + nextID())
+        guard StepCgroup.make(groups, devices: DeviceRule.ofSteps) != nil else { return false }
+        groups.remove()
+        return true
+    }
+
+    /// Runs the step and commits what it wrote: one result for each output index, nil where there is none.
+    package func execute(
+        _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
+        context: OperationContext, share: StepShare = StepShare()
+    ) async throws -> [LayerChain?] {
+        try Task.checkCancellation()
+        try op.check(entitlements: context.entitlements)
+        try Emulation.check(platform)
+        let request = try await gather(
+            op.withAbsoluteMounts, resources: resources, inputs: inputs, context: context, share: share)
+        defer { releaseCaches(of: request) }
+        let cancellation = try CancellationSignal()
+        let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
+        return try await withTaskCancellationHandler {
+            async let serving: Void = serve(connections, context.session)
+            let result: Result<[LayerChain?], any Error>
+            do {
+                result = .success(
+                    try await BlockingThread.run { [self] in
+                        try OperationError.ofOperation {
+                            try run(request, cancellation) { accepted.yield((agentID: $0, socket: $1)) }
+                        }
+                    })
+            } catch {
+                result = .failure(error)
+                if error is OperationError, let advice = Emulation.advice(for: platform) {
+                    context.log(2, Array(advice.utf8))
+                }
+            }
+            accepted.finish()
+            await serving
+            return try result.get()
+        } onCancel: {
+            cancellation.raise()
+        }
+    }
+
+    private func serve(
+        _ connections: AsyncStream<(agentID: String, socket: FileDescriptor)>, _ session: (any StepSession)?
+    ) async {
+        guard let session else { return }
+        await SSHForwarder.serve(connections, session: session)
+    }
+
+    /// A step with everything that had to be asked for.
+    struct Request: Sendable {
+        var op: Pb_ExecOp
+        var root: Pb_Mount
+        /// All other mounts, parents first.
+        var mounts: [Pb_Mount]
+        var resources: Pb_LinuxResources?
+        var inputs: [LayerChain]
+        var secrets: StepMounts.Secrets = [:]
+        var environmentSecrets: [(name: String, value: String)] = []
+        /// By position in `mounts`; several mounts may share one.
+        var caches: [Int: CacheMounts.Lease] = [:]
+        /// Each once.
+        var heldCaches: [HeldCache] = []
+        var devices = DeviceEdits()
+        var context: OperationContext
+        var share = StepShare()
+    }
+
+    func gather(
+        _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
+        share: StepShare = StepShare()
+    ) async throws -> Request {
+        var op = written
+        // Relative destinations are below the working directory.
+        for index in op.mounts.indices where !op.mounts[index].dest.isEmpty && !op.mounts[index].dest.hasPrefix("/") {
+            op.mounts[index].dest = "/" + op.meta.cwd + "/" + op.mounts[index].dest
+        }
+        guard let root = op.mounts.first(where: { StepMounts.components($0.dest).isEmpty && $0.mountType == .bind })
+        else { throw OperationError.invalid("an exec op needs a mount with destination /") }
+        // SSH sockets without a destination have a default one, and stay where they are.
+        let others = op.mounts.filter { !StepMounts.components($0.dest).isEmpty || $0.mountType == .ssh }
+        let sorted = others.enumerated().sorted {
+            let depths = (StepMounts.components($0.element.dest).count, StepMounts.components($1.element.dest).count)
+            return depths.0 != depths.1 ? depths.0 < depths.1 : $0.offset < $1.offset
+        }.map(\.element)
+        var request = Request(
+            op: op, root: root, mounts: sorted, resources: resources, inputs: inputs,
+            devices: try devices(of: op, context), context: context, share: share)
+        for mount in sorted where mount.mountType == .secret {
+            let option = mount.secretOpt
+            if let content = try await secret(option.id, optional: option.optional, context) {
+                request.secrets[option.id] = content
+            }
+        }
+        request.environmentSecrets = try await variables(of: op.secretenv, context)
+        request.mounts = try await withoutMissingAgents(sorted, context)
+        try await acquireCaches(&request)
+        return request
+    }
+
+    /// Environment variables whose values are secrets of the client.
+    func variables(
+        of secrets: [Pb_SecretEnv], _ context: OperationContext
+    ) async throws -> [(name: String, value: String)] {
+        var variables: [(name: String, value: String)] = []
+        for variable in secrets {
+            let content = try await secret(variable.id, optional: variable.optional, context)
+            variables.append((variable.name, String(decoding: content ?? [], as: UTF8.self)))
+        }
+        return variables
+    }
+
+    private func secret(_ id: String, optional: Bool, _ context: OperationContext) async throws -> [UInt8]? {
+        guard let content = try await context.session?.secret(id) else {
+            guard optional else { throw OperationError.secretNotFound(id: id) }
+            return nil
+        }
+        guard content.count <= Self.secretBytesMax else {
+            throw OperationError.invalid("secret \(id) is larger than \(Self.secretBytesMax) bytes")
+        }
+        return content
+    }
+
+    private func withoutMissingAgents(_ mounts: [Pb_Mount], _ context: OperationContext) async throws -> [Pb_Mount] {
+        var kept: [Pb_Mount] = []
+        for mount in mounts {
+            if mount.mountType == .ssh {
+                let isThere = try await context.session?.hasSSHAgent(mount.sshopt.agentID) ?? false
+                if !isThere, !mount.sshopt.optional {
+                    throw OperationError.sshAgentNotFound(id: mount.sshopt.agentID)
+                }
+                if !isThere { continue }
+            }
+            kept.append(mount)
+        }
+        return kept
+    }
+
+    /// Runs on a thread of its own.
+    private func run(
+        _ request: Request, _ cancellation: CancellationSignal, accepted: (String, FileDescriptor) -> Void
+    ) throws -> [LayerChain?] {
+        // Looked for each time: it may be installed, or replaced, while the node runs.
+        let runtime = try ContainerRuntime(configured: configuration.runtimePath)
+        let id = nextID()
+        let meta = request.op.meta
+        let groups = groups(of: id, below: meta.cgroupParent)
+        let bundle = try runDirectory.makeBundle(id, groups: groups)
+        var tidying = StepCleanup(runDirectory: runDirectory, bundle: bundle, groups: groups)
+        defer { tidying.end() }
+        let mounts = StepMounts(snapshots: snapshots, inputs: request.inputs, bundle: bundle)
+        defer { mounts.release() }
+        // A third of what is to be done before the container runs, and it needs nothing of the rest.
+        let place = BlockingThread.begin { [self] in makePlace(request, runtime, groups) }
+        tidying.place = place
+        tidying.isNested = nest(request, runtime, groups)
+        let network = networks.lend(request.op.network, isPrivileged: request.op.security == .insecure)
+        tidying.network = network
+        let root = try arrange(request, mounts, bundle: bundle)
+        var specification = try specify(request, root, mounts, groups: tidying.isNested ? groups.inner : groups)
+        let connection = try network.connection()
+        specification.network = connection
+        let container = try write(
+            specification, bundle: bundle, id: id, runtime: runtime, groups: groups, place: place.wait())
+        var log = StepLog(request.context.log)
+        let monitor = ResourceMonitor(limit(request, mounts, &tidying, timeout: configuration.limits.timeout))
+        let outcome = try container.run(
+            log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
+        log.finish()
+        if case .exited(let code) = outcome { try checkLimits(request, container, monitor, code: code) }
+        // While the result is stored.
+        tidying.begin()
+        switch outcome {
+        case .cancelled: throw CancellationError()
+        case .needsRoot(let reason): throw OperationError.needsRoot(reason)
+        case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
+        case .exited(let code):
+            guard meta.accepts(exitCode: code) else {
+                if let excuse = networks.excuse(connection) { request.context.log(2, Array(excuse.utf8)) }
+                request.context.leaveBehind?(mounts.leftBehind(by: request.op.mounts), nil)
+                throw failure(meta.args, code)
+            }
+        }
+        return try mounts.commit()
+    }
+
+    /// Writes what the runtime reads of a container, and gives the run that is ready to start.
+    func write(
+        _ specification: ContainerSpecification, bundle: String, id: String, runtime: ContainerRuntime,
+        groups: ControlGroups, place: StepCgroup?
+    ) throws -> ContainerRun {
+        try admitWithoutRoot(specification, runtime, groups)
+        try NetworkFiles.writeResolver(into: bundle, specification.network, dns: configuration.network.dns)
+        try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
+        return ContainerRun(
+            runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,
+            bundle: bundle, id: id, groups: groups, place: place,
+            hiddenMounts: try HiddenMounts.paths(
+                keeping: [specification.rootPath] + specification.mounts.map(\.source)),
+            sharesPIDNamespace: specification.sharesPIDNamespace)
+    }
+
+    func groups(of id: String, below parent: String) -> ControlGroups {
+        let parts = StepMounts.components(parent).filter { $0 != ".." }
+        return ControlGroups(
+            path: (parts.isEmpty ? configuration.controlGroupParent : "/" + parts.joined(separator: "/")) + "/\(id)")
+    }
+
+    /// The groups of a step without limits and devices; the runtime makes all others.
+    func makePlace(_ request: Request, _ runtime: ContainerRuntime, _ groups: ControlGroups) -> StepCgroup? {
+        guard canPlace(request, runtime) else { return nil }
+        guard UserNamespace.current == nil else { return DelegatedGroup.place(groups) }
+        return StepCgroup.make(groups, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
+    }
+
+    func nextID() -> String {
+        "step-"
+            + String(
+                steps.withLock { count in
+                    count += 1; return count
+                })
+    }
+
+    /// Mounts all that a container sees, and gives its root file system.
+    func arrange(_ request: Request, _ mounts: StepMounts, bundle: String) throws -> RootedTree {
+        let root = try mounts.mountRoot(request.root)
+        try NetworkFiles.write(
+            into: bundle, hostname: hostname(request.op.meta), extraHosts: request.op.meta.extraHosts)
+        for file in NetworkFiles.all { mounts.addFile("\(bundle)/\(file.name)", at: file.destination) }
+        try mounts.add(request.mounts, caches: request.caches, secrets: request.secrets)
+        for mount in request.devices.mounts { mounts.addDevice(mount) }
+        return root
+    }
+
+    private func hostname(_ meta: Pb_Meta) -> String { meta.hostname.isEmpty ? Self.defaultHostname : meta.hostname }
+
+    /// Says what runs in a container that was arranged; the network is still open.
+    func specify(
+        _ request: Request, _ root: RootedTree, _ mounts: StepMounts, groups: ControlGroups
+    ) throws -> ContainerSpecification {
+        let meta = request.op.meta
+        let (user, directory) = try place(meta, in: root, mounts)
+        try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
+        let specification = ContainerSpecification(
+            rootPath: root.path, isRootReadOnly: request.root.readonly, arguments: meta.args,
+            environment: StepEnvironment.variables(meta, secrets: request.environmentSecrets, user: user),
+            directory: directory, user: user, hostname: hostname(meta), mounts: mounts.mounts, ulimits: meta.ulimit,
+            resources: request.resources, controlGroup: groups.path,
+            isInsecure: request.op.security == .insecure, forbidsNewPrivileges: configuration.forbidsNewPrivileges,
+            sharesPIDNamespace: configuration.sharesPIDNamespace)
+        return try request.devices.applied(to: specification)
+    }
+
+    /// Who a process runs as, and where: its directory is made if need be.
+    func place(
+        _ meta: Pb_Meta, in root: RootedTree, _ mounts: StepMounts
+    ) throws -> (user: StepUser, directory: String) {
+        let accounts = try Accounts(of: root)
+        let user: StepUser
+        do throws(OperationError) { user = try StepUser.resolve(meta.user, accounts: accounts) } catch {
+            throw OperationError.notStarted(arguments: meta.args, reason: error.description)
+        }
+        let directory = meta.cwd.isEmpty ? "/" : meta.cwd
+        if let owner = mounts.owner(of: directory) {
+            try owner.tree.makeDirectories(owner.path, mode: 0o755, owner: (user.uid, user.gid))
+        }
+        return (user, directory)
+    }
+
+    /// Free bytes below which a failed step is said to have failed for want of room.
+    ///
+    /// Many programs remove what they could not write to its end.
+    private static let fullDiskBytes: Int64 = 16 << 20
+
+    private func failure(_ arguments: [String], _ code: Int32) -> OperationError {
+        var status = statvfs()
+        if statvfs(configuration.root, &status) == 0 {
+            let free = Int64(status.f_bavail) * Int64(status.f_frsize)
+            if free < Self.fullDiskBytes {
+                return .diskFull(arguments: arguments, code: code, path: configuration.root, bytesFree: free)
+            }
+        }
+        return .exit(arguments: arguments, code: code)
+    }
+}

@@ -1,0 +1,46 @@
+internal import Files
+internal import Foundation
+internal import Glibc
+package import Interfaces
+internal import Processes
+internal import Tasks
+
+/// An SSH agent of the client for a program that the node itself runs.
+package enum ForwardedAgent {
+    /// Runs `body` with the path of a socket that leads to the agent `id`; nobody but this node's user can open it.
+    package static func lend(
+        _ id: String, of session: any StepSession, _ body: @escaping @Sendable (_ socket: String) async throws -> Void
+    ) async throws {
+        // Below the temporary directory: programs take no longer path than 107 bytes.
+        let directory = NSTemporaryDirectory() + "peerbuild-agent-" + UUID().uuidString
+        try FileManager.default.createDirectory(
+            atPath: directory, withIntermediateDirectories: false, attributes: [.posixPermissions: 0o700])
+        defer { FileTree.remove(directory) }
+        let socket = try SSHSocket(
+            directory: directory, name: "s", options: (uid: getuid(), gid: getgid(), mode: 0o600), agentID: id)
+        let isOver = try CancellationSignal()
+        let (connections, arrival) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask { await SSHForwarder.serve(connections, session: session) }
+            group.addTask {
+                try await BlockingThread.run {
+                    while accept(from: socket, until: isOver) {
+                        if let connection = socket.acceptConnection() { arrival.yield((id, connection)) }
+                    }
+                    arrival.finish()
+                }
+            }
+            defer { isOver.raise() }
+            try await body(socket.path)
+        }
+    }
+
+    /// Waits for a connection; false when there is nobody left to connect.
+    private static func accept(from socket: SSHSocket, until isOver: CancellationSignal) -> Bool {
+        var requests = [socket.listener.number, isOver.descriptor].map {
+            pollfd(fd: $0, events: Int16(POLLIN), revents: 0)
+        }
+        while poll(&requests, 2, -1) < 0, errno == EINTR {}
+        return requests[1].revents == 0
+    }
+}

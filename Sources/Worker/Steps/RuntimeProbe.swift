@@ -1,0 +1,124 @@
+internal import CLinux
+package import ClusterModel
+internal import Files
+internal import Glibc
+internal import LLB
+package import OCI
+internal import Interfaces
+package import Snapshots
+internal import Synchronization
+internal import Tasks
+
+/// What a node lacks to run steps.
+package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvertible {
+    package var fault: NodeFault
+    /// What went wrong, in the words of the system or the runtime.
+    package var reason: String
+
+    package init(_ fault: NodeFault, reason: String) {
+        self.fault = fault
+        self.reason = reason
+    }
+
+    package var description: String { "\(fault) (\(reason))" }
+}
+
+/// Runs an empty container, with all that steps need: a layer on the disk, an overlay, control groups, the runtime.
+package final class RuntimeProbe: Sendable {
+    private static let program = "exit"
+
+    private let steps: ContainerExecutor
+    private let snapshots: SnapshotStore
+    private let current = Mutex<Digest?>(nil)
+
+    package init(steps: ContainerExecutor, snapshots: SnapshotStore) {
+        self.steps = steps
+        self.snapshots = snapshots
+    }
+
+    /// The layer of a container that runs now: it is gone in a moment, and no part of what a node keeps.
+    package var passingLayer: Digest? { current.withLock(\.self) }
+
+    /// Gives what is missing; nil when steps can run.
+    ///
+    /// - Throws: `CancellationError` only.
+    package func run() async throws -> MissingCapability? {
+        guard let program = EmptyProgram.file else { return nil }
+        let layer: LayerDescriptor
+        do {
+            layer = try await BlockingThread.run { try self.makeLayer(program) }
+        } catch {
+            return lackOfStorage(error)
+        }
+        current.withLock { $0 = layer.id }
+        // One that a step came to use meanwhile stays until a prune.
+        defer {
+            try? snapshots.remove(layer.id)
+            current.withLock { $0 = nil }
+        }
+        var root = Pb_Mount()
+        root.dest = "/"
+        root.output = -1
+        var op = Pb_ExecOp()
+        op.mounts = [root]
+        op.meta.args = ["/" + Self.program]
+        op.meta.cwd = "/"
+        // A rootless node without an uplink refuses only the steps that want one.
+        if UserNamespace.current != nil { op.network = .none }
+        do {
+            _ = try await steps.execute(
+                op, platform: nil, resources: nil, inputs: [LayerChain([layer])], context: OperationContext())
+            return nil
+        } catch let error as CancellationError {
+            throw error
+        } catch {
+            try Task.checkCancellation()
+            return lackOfContainers(error)
+        }
+    }
+
+    private func makeLayer(_ program: [UInt8]) throws -> LayerDescriptor {
+        let work = try snapshots.prepare(over: .scratch)
+        do {
+            try RunDirectory.write(program, to: "\(work.path)/\(Self.program)", mode: 0o755)
+            // The same layer each time, whatever the time.
+            utimensat(AT_FDCWD, "\(work.path)/\(Self.program)", [timespec(), timespec()], 0)
+        } catch {
+            snapshots.discard(work)
+            throw error
+        }
+        return try snapshots.commit(work) ?? snapshots.emptyLayer()
+    }
+
+    private func lackOfStorage(_ error: any Error) -> MissingCapability {
+        // If a plain file can be written, it is the mount that fails.
+        let probe = "\(snapshots.root)/trial"
+        defer { unlink(probe) }
+        do {
+            try RunDirectory.write([0], to: probe)
+        } catch {
+            return MissingCapability(.disk, reason: "\(error)")
+        }
+        if case SnapshotError.diskFull = error { return MissingCapability(.disk, reason: "\(error)") }
+        return MissingCapability(.overlay, reason: "\(error)")
+    }
+
+    private func lackOfContainers(_ error: any Error) -> MissingCapability {
+        switch error {
+        case OperationError.runtimeMissing: MissingCapability(.runtime, reason: "\(error)")
+        case OperationError.diskFull, SnapshotError.diskFull: MissingCapability(.disk, reason: "\(error)")
+        default:
+            MissingCapability(
+                steps.canMakeGroups ? .runtime : .controlGroups, reason: Self.reason(error) + steps.maskedProcRemedy)
+        }
+    }
+
+    /// The runtime's own words, without the command that nobody gave.
+    private static func reason(_ error: any Error) -> String {
+        switch error {
+        case OperationError.notStarted(_, let reason): reason
+        case OperationError.exit(_, let code): "an empty container ended with code \(code)"
+        default: "\(error)"
+        }
+    }
+}

@@ -1,0 +1,160 @@
+import ClusterModel
+import OCI
+import Testing
+
+@testable import CacheMap
+
+extension PeerID {
+    fileprivate static func member(_ number: Int) -> PeerID { PeerID(rawValue: UInt64(number)) }
+}
+
+/// Parts of a cluster that ran the same steps while they were apart end with one result for each.
+@Suite struct ReconciliationTests {
+    private static func outputs(created: Int64?, _ name: UInt8) -> [LayerChain?] {
+        var layer = LayerDescriptor(id: Digest.of([name]), bytes: 1)
+        layer.created = created
+        return [LayerChain([layer]), nil]
+    }
+
+    @Test func `the earlier result counts, then the one whose name is smaller`() {
+        let names = [UInt8(1), 2].sorted {
+            ResultRank(Self.outputs(created: 5, $0)) < ResultRank(Self.outputs(created: 5, $1))
+        }
+        let ranked = [
+            Self.outputs(created: nil, 9), Self.outputs(created: 4, 7), Self.outputs(created: 5, names[0]),
+            Self.outputs(created: 5, names[1]), Self.outputs(created: 6, 1),
+        ].map { ResultRank($0) }
+        for (index, rank) in ranked.enumerated() {
+            for (other, second) in ranked.enumerated() { #expect((rank < second) == (index < other)) }
+        }
+        #expect(ResultRank([nil]) != ResultRank([.scratch]))
+    }
+
+    @Test func `a member that was away is compared with from before its absence, until that succeeds`() {
+        var reunion = Reconciliation(started: 1_000)
+        let peer = PeerID.member(7)
+        #expect(reunion.handle(.suspected(peer, at: 5_000)) == [])
+        #expect(reunion.handle(.died(peer, at: 5_004)) == [])
+        #expect(reunion.handle(.up(peer, started: 10, at: 9_000)) == [.compare(peer, since: 4_940, number: 1)])
+        #expect(reunion.handle(.failed(peer, number: 1)) == [.rest(peer)])
+        #expect(reunion.handle(.rested(peer)) == [.compare(peer, since: 4_940, number: 1)])
+        // It goes again before the comparison is done.
+        #expect(reunion.handle(.died(peer, at: 9_500)) == [])
+        #expect(reunion.handle(.rested(peer)) == [])
+        #expect(reunion.handle(.up(peer, started: 10, at: 9_900)) == [.compare(peer, since: 4_940, number: 2)])
+        // A comparison that is called for meanwhile looks as far back, and the earlier one does not end it.
+        #expect(reunion.handle(.asked(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
+        #expect(reunion.handle(.compared(peer, number: 2)) == [] && reunion.handle(.failed(peer, number: 2)) == [])
+        #expect(reunion.handle(.failed(peer, number: 3)) == [.rest(peer)])
+        #expect(reunion.handle(.compared(peer, number: 3)) == [] && reunion.handle(.rested(peer)) == [])
+        #expect(reunion.handle(.suspected(peer, at: 10_000)) == [] && reunion.handle(.refuted(peer)) == [])
+        // One that was never seen can have been apart only since both were there.
+        #expect(
+            reunion.handle(.up(PeerID.member(8), started: 20_000, at: 20_010)) == [
+                .compare(PeerID.member(8), since: 19_940, number: 4)
+            ])
+        for _ in 1..<Reconciliation.attemptsMax {
+            #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [.rest(PeerID.member(8))])
+        }
+        #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [])
+    }
+
+    /// Nodes that build, are cut into groups and meet again; each runs the core and carries its effects out.
+    private struct Cluster {
+        struct Node {
+            var reunion = Reconciliation(started: 0)
+            var records: [Int: (outputs: [LayerChain?], stored: Int64)] = [:]
+            var dead: Set<Int> = []
+            var effects: [Reconciliation.Effect] = []
+        }
+
+        var nodes: [Node]
+        var groups: [Int]
+        var now: Int64 = 1_000
+        var runs: UInt64 = 0
+        var random: SplitMix64
+
+        init(seed: UInt64, count: Int) {
+            nodes = Array(repeating: Node(), count: count)
+            groups = Array(repeating: 0, count: count)
+            random = SplitMix64(seed: seed)
+        }
+
+        /// A node needs a key: its own record, that of somebody it reaches, or a run.
+        ///
+        /// While it believes in members that do not answer, it waits for their claims.
+        mutating func build(_ key: Int, at node: Int) {
+            guard nodes.indices.allSatisfy({ groups[$0] == groups[node] || nodes[node].dead.contains($0) }) else {
+                return
+            }
+            guard !nodes.indices.contains(where: { groups[$0] == groups[node] && nodes[$0].records[key] != nil }) else {
+                return
+            }
+            runs += 1
+            var layer = LayerDescriptor(id: Digest.of("run \(runs)".utf8), bytes: 1)
+            // Clocks differ.
+            layer.created = now + Int64.random(in: -30...30, using: &random)
+            nodes[node].records[key] = ([LayerChain([layer])], now)
+        }
+
+        /// Members notice who is gone and who is back, each in its own time.
+        mutating func notice(_ node: Int) {
+            for other in nodes.indices where other != node {
+                let isApart = groups[other] != groups[node]
+                guard isApart != nodes[node].dead.contains(other) else { continue }
+                if isApart { nodes[node].dead.insert(other) } else { nodes[node].dead.remove(other) }
+                let event: Reconciliation.Event =
+                    isApart ? .died(PeerID.member(other), at: now) : .up(PeerID.member(other), started: 0, at: now)
+                nodes[node].effects += nodes[node].reunion.handle(event)
+            }
+        }
+
+        mutating func carryOut(_ node: Int) {
+            guard !nodes[node].effects.isEmpty else { return }
+            switch nodes[node].effects.removeFirst() {
+            case .rest(let peer): nodes[node].effects += nodes[node].reunion.handle(.rested(peer))
+            case .compare(let peer, let since, let number):
+                let other = Int(peer.rawValue)
+                guard groups[other] == groups[node], Int.random(in: 0..<4, using: &random) > 0 else {
+                    nodes[node].effects += nodes[node].reunion.handle(.failed(peer, number: number))
+                    return
+                }
+                var hasBetter = false
+                for (key, own) in nodes[node].records where own.stored >= since {
+                    guard let theirs = nodes[other].records[key] else { continue }
+                    let ranks = (ResultRank(own.outputs), ResultRank(theirs.outputs))
+                    hasBetter = hasBetter || ranks.0 < ranks.1
+                    if ranks.1 < ranks.0 { nodes[node].records[key] = (theirs.outputs, now) }
+                }
+                if hasBetter {
+                    nodes[other].effects += nodes[other].reunion.handle(.asked(PeerID.member(node), since: since))
+                }
+                nodes[node].effects += nodes[node].reunion.handle(.compared(peer, number: number))
+            }
+        }
+    }
+
+    @Test(arguments: UInt64(0)..<200)
+    func `whatever the cuts, all nodes end with the same result of each key`(seed: UInt64) {
+        var cluster = Cluster(seed: seed, count: 5)
+        var random = SplitMix64(seed: seed ^ 0x5EED)
+        for _ in 0..<600 {
+            cluster.now += Int64.random(in: 0...4, using: &random)
+            let node = Int.random(in: 0..<5, using: &random)
+            switch Int.random(in: 0..<24, using: &random) {
+            case 0: cluster.groups = (0..<5).map { _ in Int.random(in: 0..<3, using: &random) }
+            case 1: cluster.groups = Array(repeating: 0, count: 5)
+            case 2..<10: cluster.build(Int.random(in: 0..<12, using: &random), at: node)
+            case 10..<17: cluster.notice(node)
+            default: cluster.carryOut(node)
+            }
+        }
+        cluster.groups = Array(repeating: 0, count: 5)
+        for node in 0..<5 { cluster.notice(node) }
+        for _ in 0..<400 { for node in 0..<5 { cluster.carryOut(node) } }
+        for key in 0..<12 {
+            let results = Set(cluster.nodes.compactMap { $0.records[key].map { ResultRank($0.outputs) } })
+            #expect(results.count <= 1, "seed \(seed), key \(key): \(results.count) results")
+        }
+    }
+}

@@ -1,0 +1,43 @@
+import ControlAPI
+import Testing
+
+/// What an attached client sees of a build that changes its home.
+struct AttachStateTests {
+    private typealias Look = (second: Int, sight: AttachState.Sight, step: AttachState.Step)
+
+    /// `whole` are the seconds at which a log that is followed comes to its end.
+    private func check(wasRunning: Bool = false, whole: Set<Int> = [], _ looks: [Look]) {
+        var course = AttachState(wasRunning: wasRunning)
+        for look in looks {
+            let step = course.next(look.sight, now: .seconds(look.second))
+            #expect(step == look.step, "at \(look.second) s")
+            if whole.contains(look.second) { course.followed() }
+        }
+    }
+
+    @Test func `a log is shown once, live or from the record`() {
+        check([(0, .ended(created: 1), .end(showsLog: true))])
+        check(
+            whole: [0],
+            [(0, .running(created: 1), .follow(created: 1)), (1, .ended(created: 1), .end(showsLog: false))])
+    }
+
+    @Test func `an unknown build is looked for shortly, and one that ran as long as its client may need`() {
+        check([(0, .nothing, .wait), (2, .nothing, .wait), (3, .nothing, .unknown)])
+        check(wasRunning: true, [(0, .nothing, .announceLoss), (44, .nothing, .wait), (45, .nothing, .lost)])
+    }
+
+    @Test func `the failure of a home that stops counts only if the build does not go on`() {
+        let stopped = AttachState.Sight.interrupted(created: 1, ago: .zero)
+        check([(0, stopped, .announceLoss), (1, .running(created: 2), .follow(created: 2))])
+        check([(0, stopped, .announceLoss), (45, stopped, .end(showsLog: true))])
+        check([(0, .interrupted(created: 1, ago: .seconds(45)), .end(showsLog: true))])
+    }
+
+    @Test func `of two homes the earlier one has no say, even while the later one cannot be reached`() {
+        check([
+            (0, .running(created: 2), .follow(created: 2)), (1, .running(created: 1), .announceLoss),
+            (2, .ended(created: 1), .wait), (3, .ended(created: 2), .end(showsLog: true)),
+        ])
+    }
+}

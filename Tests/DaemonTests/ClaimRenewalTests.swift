@@ -1,0 +1,191 @@
+import CacheMap
+import ClusterModel
+import Logging
+import OCI
+import Interfaces
+import Solver
+import Synchronization
+import Testing
+
+@testable import Execution
+@testable import Gossip
+@testable import Daemon
+@testable import Cluster
+
+/// Who knows of a run while arbiters come and go.
+@Suite(.timeLimit(.minutes(1)))
+struct ClaimRenewalTests {
+    /// A cluster of arbiters in memory, as the node 1 sees it.
+    private final class Arbiters: PeerDialer {
+        private struct Gone: Error {}
+        private struct State {
+            var boards: [PeerID: ClaimServer] = [:]
+            var streams: [PeerID: [MemoryStream]] = [:]
+            var looks = 0
+        }
+
+        let selfID = PeerID(rawValue: 1)
+        private let jobs = TaskRegistry()
+        private let state = Mutex(State())
+
+        /// How often somebody asked who is there.
+        var looks: Int { state.withLock { $0.looks } }
+
+        var livePeers: [Member] {
+            state.withLock { state in
+                state.looks += 1
+                return state.boards.keys.sorted()
+            }.map {
+                let metadata = MemberMetadata(name: "\($0)", address: PeerAddress(host: "127.0.0.1", port: 1))
+                return Member(
+                    id: $0, bootID: 1, incarnation: 0, state: .alive, metadata: metadata, load: LoadRecord())
+            }
+        }
+        func name(of peer: PeerID) -> String { "\(peer)" }
+
+        func join(_ peer: PeerID) -> ClaimServer {
+            let board = ClaimServer()
+            state.withLock { $0.boards[peer] = board }
+            return board
+        }
+
+        func kill(_ peer: PeerID) {
+            let streams = state.withLock { state in
+                state.boards[peer] = nil
+                return state.streams.removeValue(forKey: peer) ?? []
+            }
+            for stream in streams { stream.breakLink() }
+        }
+
+        func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream {
+            let (mine, theirs) = MemoryStream.pair()
+            let board = try state.withLock { state in
+                guard let board = state.boards[peer] else { throw Gone() }
+                state.streams[peer, default: []].append(mine)
+                return board
+            }
+            jobs.start { [selfID] in try? await board.serve(theirs, from: selfID) }
+            return mine
+        }
+    }
+
+    private let arbiters = Arbiters()
+    private let claims: Claims
+    private let run = SharedRun(abandon: {}, orphaned: { _, _ in })
+    private let first = PeerID(rawValue: 2)
+    private let second = PeerID(rawValue: 3)
+    /// The first arbitrates it while it is there, then the second.
+    private let key: CacheKey
+
+    init() throws {
+        claims = Claims(board: ClaimServer(), dialer: arbiters, logger: Logger(label: "test") { _ in LogLines() })
+        let found = Self.key(arbitratedBy: first, then: second)
+        key = try #require(found)
+    }
+
+    private static func key(arbitratedBy first: PeerID, then second: PeerID) -> CacheKey? {
+        (0..<UInt8.max).map { CacheKey(Digest.of([$0])) }.first { key in
+            [(first, [first, second]), (second, [second])].allSatisfy { arbiter, members in
+                var search = ClaimSearch(key: key, claimant: PeerID(rawValue: 1))
+                return search.handle(.begun(members: members)) == .ask(arbiter)
+            }
+        }
+    }
+
+    private func record(on holder: PeerID) -> FoundRecord {
+        FoundRecord(canonicalKey: key, result: VertexResult(outputs: [], holders: [holder]))
+    }
+
+    /// Runs the step until `body` returns; gives its record to all who wait.
+    private func whileRunning(_ body: () async throws -> Void) async throws {
+        guard case .granted(let claim) = try await claims.acquire(key) else {
+            Issue.record("the key is taken")
+            return
+        }
+        let keeping = ClaimRenewal(
+            claims: claims, key: key, run: run, runs: SharedRuns(), lookPeriod: .milliseconds(1)
+        ) { $0 }
+        let isOver = Promise<Void>()
+        async let ended = keeping.carryOut(under: claim) { [record = record(on: arbiters.selfID)] in
+            try await isOver.value
+            return .finished(record, merged: false, moved: MovedBytes(), seconds: 1)
+        }
+        do {
+            try await body()
+            // Once it looks for arbiters anew, it has the answers of those before.
+            let looks = arbiters.looks
+            try await TestCluster.wait("it looks again") { arbiters.looks > looks + ClaimSearch.attemptsMax }
+        } catch {
+            Issue.record(error)
+        }
+        isOver.fulfil(())
+        for claim in await ended.claims { await claim.finish(.record(record(on: arbiters.selfID))) }
+    }
+
+    /// Another node's claim, once the arbiter knows that this node runs the key.
+    private func waiter(at board: ClaimServer) async throws -> AsyncStream<ClaimServer.Reply> {
+        var waiter: AsyncStream<ClaimServer.Reply>?
+        try await TestCluster.wait("the arbiter knows who runs the key") {
+            let (id, replies) = await board.open(key, rejecting: nil, from: PeerID(rawValue: 9))
+            if case .held(arbiters.selfID)? = await replies.first(where: { _ in true }) {
+                waiter = replies
+                return true
+            }
+            await board.release(id)
+            return false
+        }
+        return try #require(waiter)
+    }
+
+    private func expectRecord(_ replies: AsyncStream<ClaimServer.Reply>) async {
+        guard case .outcome(.record(let found))? = await replies.first(where: { _ in true }) else {
+            Issue.record("no record came")
+            return
+        }
+        #expect(found == record(on: arbiters.selfID))
+    }
+
+    @Test func `when the arbiter of a run dies, the next one learns who has the key`() async throws {
+        _ = arbiters.join(first)
+        let next = arbiters.join(second)
+        var waiting: AsyncStream<ClaimServer.Reply>?
+        try await whileRunning {
+            arbiters.kill(first)
+            waiting = try await waiter(at: next)
+        }
+        await expectRecord(try #require(waiting))
+    }
+
+    @Test func `an arbiter that joins or comes back learns who has the key, and the old one keeps those who wait`()
+        async throws
+    {
+        let old = arbiters.join(second)
+        var waiting: [AsyncStream<ClaimServer.Reply>] = []
+        try await whileRunning {
+            waiting.append(try await waiter(at: old))
+            waiting.append(try await waiter(at: arbiters.join(first)))
+        }
+        for replies in waiting { await expectRecord(replies) }
+    }
+
+    @Test func `a result that another node has made meanwhile ends the run and counts`() async throws {
+        _ = arbiters.join(first)
+        let next = arbiters.join(second)
+        let (id, _) = await next.open(key, rejecting: nil, from: PeerID(rawValue: 9))
+        await next.finish(id, with: .record(record(on: PeerID(rawValue: 9))))
+        guard case .granted(let claim) = try await claims.acquire(key) else {
+            Issue.record("the key is taken")
+            return
+        }
+        let keeping = ClaimRenewal(claims: claims, key: key, run: run, runs: SharedRuns()) { $0 }
+        async let ended = keeping.carryOut(under: claim) {
+            try await Promise<StepRequest.Outcome>().value
+        }
+        arbiters.kill(first)
+        guard case .success(.finished(let found, merged: true, _, _)) = await ended.result else {
+            Issue.record("the step went on")
+            return
+        }
+        #expect(found == record(on: PeerID(rawValue: 9)))
+    }
+}

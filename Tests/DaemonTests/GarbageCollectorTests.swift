@@ -1,0 +1,143 @@
+import GarbageCollection
+import Files
+import Glibc
+import Logging
+import Cluster
+import Interfaces
+import Snapshots
+import Synchronization
+import Testing
+import Worker
+
+@testable import Execution
+
+/// When a node removes things, on a disk of a thousand megabytes.
+@Suite(.timeLimit(.minutes(1)))
+struct GarbageCollectorTests {
+    private static let megabyte: Int64 = 1_000_000
+
+    private final class Disk: Sendable {
+        let things: Mutex<[CacheUsage]>
+        let reports = Mutex(0)
+
+        /// Things of 300 megabytes, the first one used longest ago.
+        init(inUse: [Bool]) {
+            things = Mutex(
+                inUse.enumerated().map { index, isInUse in
+                    var usage = CacheUsage(
+                        id: "\(index)", kind: "regular", size: 300 * DiskKeeperTests.megabyte, created: 0)
+                    usage.lastUsed = Int64(index)
+                    usage.isInUse = isInUse
+                    return usage
+                })
+        }
+
+        var names: [String] { things.withLock { $0.map(\.id) } }
+        var free: Int64 { things.withLock { 1_000 * DiskKeeperTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
+
+        func keeper(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
+            var limits = DiskLimits()
+            limits.collects = false
+            let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
+            let keeper = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
+                (self.free, 1_000 * DiskKeeperTests.megabyte)
+            }
+            await keeper.start(
+                GarbageCollector.Account(
+                    report: {
+                        self.reports.withLock { $0 += 1 }
+                        return DiskUsageReport(
+                            records: self.things.withLock(\.self), freeBytes: self.free,
+                            diskBytes: 1_000 * DiskKeeperTests.megabyte)
+                    },
+                    promised: { Set($0.map(\.id)) },
+                    remove: { gone, _, _ in
+                        await removing()
+                        self.things.withLock { things in things.removeAll { gone.contains($0) } }
+                    }))
+            return keeper
+        }
+    }
+
+    @Test func `a step gets no more room than its limit, and none after it exceeded the limit`() async {
+        let disk = Disk(inUse: [false, false, false])
+        let keeper = await disk.keeper()
+        // The first account, which evicts the oldest result.
+        await keeper.makeRoom(for: 1)
+        #expect(await keeper.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
+        let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
+        #expect(await !keeper.isForWantOfRoom(exceeded))
+        _ = try? await keeper.makingRoom({ _, _, _, _, _ in }) { () throws -> Void in
+            throw OperationError.diskFull(arguments: [], code: 1, path: "/root", bytesFree: 0)
+        }
+        #expect(disk.names == ["1", "2"])
+    }
+
+    @Test func `work has room when it begins, and only what was unused longest has gone`() async {
+        let disk = Disk(inUse: [false, true, false])
+        let keeper = await disk.keeper()
+        await keeper.makeRoom()
+        #expect(disk.names == ["0", "1", "2"] && disk.reports.withLock(\.self) == 0)
+        await keeper.makeRoom(for: 200 * Self.megabyte)
+        #expect(disk.names == ["1", "2"])
+        await keeper.makeRoom(for: 200 * Self.megabyte)
+        #expect(disk.reports.withLock(\.self) == 1)
+    }
+
+    /// The first `failures` attempts find the disk full; returns how many there were, and whether the last one went well.
+    private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
+        let keeper = await disk.keeper()
+        var count = 0
+        let isDone: Void? = try? await keeper.makingRoom({ _, _, _, _, _ in }) {
+            count += 1
+            if count <= failures { throw SnapshotError.diskFull(path: "/root") }
+        }
+        return (count, isDone != nil)
+    }
+
+    @Test func `work that finds the disk full begins anew with more room, at last with all that there can be`() async {
+        let disk = Disk(inUse: [false, true, false])
+        #expect(await Self.attempts(failures: 0, on: disk) == (1, true))
+        #expect(disk.names == ["0", "1", "2"])
+        // 100 MB were free, and four times as much is wanted then.
+        #expect(await Self.attempts(failures: 1, on: disk) == (2, true))
+        #expect(disk.names == ["1"])
+        let used = Disk(inUse: [true, true, true])
+        #expect(await Self.attempts(failures: 3, on: used) == (1, false))
+    }
+
+    @Test func `a failure for want of room says who has the disk`() async {
+        let disk = Disk(inUse: [true, true])
+        let keeper = await disk.keeper()
+        await keeper.makeRoom(for: 900 * Self.megabyte)
+        let text = await keeper.shortage
+        for part in ["400 MB of the 1000 MB of the disk of /root are free", "600 MB are the node's cache", "--root"] {
+            #expect(text.contains(part), "\(text)")
+        }
+        #expect(await keeper.isForWantOfRoom(SystemError("write", "/a", code: ENOSPC)))
+        #expect(await !keeper.isForWantOfRoom(SystemError("write", "/a", code: EIO)))
+    }
+
+    @Test func `what is in use stays, and the disk is not read again at once`() async {
+        let disk = Disk(inUse: [true, true, true])
+        let keeper = await disk.keeper()
+        for _ in 0..<3 { await keeper.makeRoom(for: 200 * Self.megabyte) }
+        #expect(disk.names.count == 3 && disk.reports.withLock(\.self) == 1)
+    }
+
+    @Test func `who is cancelled waits no longer`() async {
+        let (gate, opening) = AsyncStream.makeStream(of: Void.self)
+        let (started, starting) = AsyncStream.makeStream(of: Void.self)
+        let disk = Disk(inUse: [false, false, false])
+        let keeper = await disk.keeper {
+            starting.finish()
+            for await _ in gate {}
+        }
+        let work = Task { await keeper.makeRoom(for: 200 * Self.megabyte) }
+        for await _ in started {}
+        work.cancel()
+        await work.value
+        #expect(disk.names.count == 3)
+        opening.finish()
+    }
+}

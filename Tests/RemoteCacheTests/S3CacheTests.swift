@@ -1,0 +1,111 @@
+import Foundation
+import HTTP
+import OCI
+import Interfaces
+import RegistryFixtures
+import Synchronization
+import Testing
+
+@testable import RemoteCache
+
+/// Caches in S3, which a small server plays.
+@Suite struct S3CacheTests {
+    /// Keeps objects by path, and refuses one request in three as busy.
+    private static func server() async throws -> LoopbackHTTPServer {
+        let objects = Mutex<[String: [UInt8]]>([:])
+        let count = Mutex(0)
+        return try await LoopbackHTTPServer.start { request in
+            let isBusy = count.withLock { count in
+                count += 1
+                return count % 3 == 0
+            }
+            guard !isBusy else { return .init(503, headers: [("Retry-After", "0")]) }
+            guard request.header("Authorization")?.hasPrefix("AWS4-HMAC-SHA256 Credential=id/") == true,
+                request.header("x-amz-content-sha256") == Digest.of(request.body).hex
+            else { return .init(403, body: Array("<Error><Code>SignatureDoesNotMatch</Code></Error>".utf8)) }
+            return objects.withLock { objects in
+                switch request.method {
+                case "PUT":
+                    objects[request.target] = request.body
+                    return .init(200)
+                case "HEAD", "GET":
+                    guard let object = objects[request.target] else { return .init(404) }
+                    return .init(200, headers: [("Last-Modified", "Sun, 06 Nov 2089 08:49:37 GMT")], body: object)
+                default: return .init(405)
+                }
+            }
+        }
+    }
+
+    private func cache(_ host: String, _ more: [String: String] = [:]) throws -> S3Cache {
+        let attributes = [
+            "bucket": "b", "region": "r", "access_key_id": "id", "secret_access_key": "s",
+            "endpoint_url": "http://\(host)", "use_path_style": "true", "name": "main;feature",
+        ]
+        return S3Cache(try S3Options(CacheAttributes(values: attributes.merging(more) { $1 })))
+    }
+
+    @Test func `a cache comes back from a bucket under each of its names`() async throws {
+        let server = try await Self.server()
+        _ = try await ExchangedCache().exchange(cache(server.host), cache(server.host, ["name": "feature"]))
+        #expect(server.requests.contains { $0.target == "/b/manifests/main" })
+        #expect(server.requests.contains { $0.target == "/b/blobs/sha256%3A" + Digest.of(ExchangedCache.low).hex })
+        #expect(try await cache(server.host, ["name": "other"]).caches().isEmpty)
+        try await server.stop()
+    }
+
+    @Test func `the node's environment supplies only what the request leaves out`() async throws {
+        let server = try await Self.server()
+        let environment = [
+            "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "s", "AWS_BUCKET": "other", "AWS_REGION": "here",
+            "AWS_ENDPOINT_URL_S3": "http://" + server.host,
+        ]
+        func cache(_ more: [String: String]) throws -> S3Cache {
+            let attributes = CacheAttributes(values: ["bucket": "b", "use_path_style": "true"].merging(more) { $1 })
+            return S3Cache(try S3Options(attributes, environment: environment), environment: environment)
+        }
+        #expect(try await cache([:]).caches().isEmpty)
+        #expect(server.requests.last?.target == "/b/manifests/buildkit")
+        #expect(server.requests.last?.header("Authorization")?.contains("/here/s3/") == true)
+        await #expect(throws: CacheStoreError.self) {
+            try await cache(["access_key_id": "stranger", "secret_access_key": "s"]).caches()
+        }
+        try await server.stop()
+    }
+
+    @Test func `a blob is read on where the connection broke`() async throws {
+        let bytes = Array("a blob that comes in two parts".utf8)
+        let server = try await LoopbackHTTPServer.start { request in
+            guard let range = request.header("Range") else { return .init(200, body: bytes, cutAfter: 6) }
+            return range == "bytes=6-" ? .init(206, body: Array(bytes.dropFirst(6))) : .init(416)
+        }
+        let read = Mutex<[UInt8]>([])
+        let blob = Descriptor(mediaType: MediaType.ociLayer, digest: Digest.of(bytes), size: Int64(bytes.count))
+        try await cache(server.host).read(blob) { piece in read.withLock { $0 += piece } }
+        #expect(read.withLock(\.self) == bytes)
+        try await server.stop()
+    }
+
+    @Test func `a refusal has the words of the service`() async throws {
+        let server = try await Self.server()
+        let error = await #expect(throws: CacheStoreError.self) {
+            try await cache(server.host, ["access_key_id": "stranger"]).caches()
+        }
+        #expect(error?.description.contains("answered 403: SignatureDoesNotMatch") == true)
+        try await server.stop()
+    }
+
+    /// The example of "Authenticating Requests: Using the Authorization Header", "GET Object".
+    @Test func `a request has the signature that Amazon's documentation gives`() {
+        let keys = S3Options.Keys(
+            id: "AKIAIOSFODNN7EXAMPLE", secret: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", sessionToken: nil)
+        let headers = AWSSignature(keys: keys, region: "us-east-1").headers(
+            for: AWSSignature.Request(
+                method: "GET", path: "/test.txt",
+                headers: ["host": "examplebucket.s3.amazonaws.com", "range": "bytes=0-9"], payload: Digest.of([]),
+                time: "20130524T000000Z"))
+        #expect(
+            headers["authorization"]?.hasSuffix(
+                "Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41") == true)
+    }
+}

@@ -1,0 +1,25 @@
+import CacheMap
+import OCI
+import Solver
+import Testing
+
+struct CheckpointPolicyTests {
+    @Test func `results are copied when they are worth it and the home has another step, and refused ones later`()
+        throws
+    {
+        let keys = (0...3).map { CacheKey(Digest.of([UInt8($0)])) }
+        var results = CheckpointPolicy()
+        // Too little work; then enough, but no step that could die beside it.
+        let early = [
+            results.placed(), results.ended(making: (keys[0], 0.5)), results.placed(),
+            results.ended(making: (keys[1], 0.5)),
+        ]
+        let placed = results.placed()
+        let batch = try #require(placed)
+        #expect(early.allSatisfy { $0 == nil } && batch.keys == Array(keys[...1]) && batch.bytesMax == 10_000_000)
+        _ = results.placed()
+        results.refused(batch)
+        let beside = results.ended(making: (keys[2], 2))
+        #expect(beside?.keys == Array(keys[...2]) && beside?.seconds == 3)
+    }
+}

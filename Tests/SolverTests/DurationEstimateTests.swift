@@ -1,0 +1,93 @@
+import ClusterModel
+import LLB
+import OCI
+import Solver
+import Testing
+
+@Suite struct DurationEstimateTests {
+    private func step(_ build: String, chain: Double, isSmall: Bool = false) -> SlotRequest {
+        SlotRequest(
+            build: build, outlook: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
+    }
+
+    /// The order in which steps start that wait behind a running one for the only slot.
+    private func order(_ steps: [SlotRequest]) -> [Int] {
+        var (queue, order) = (SlotQueue(slots: 1), [-1])
+        _ = queue.handle(.requested(-1, SlotRequest(build: "first")), at: .zero)
+        for (ticket, step) in steps.enumerated() { _ = queue.handle(.requested(ticket, step), at: .zero) }
+        while case .grant(let ticket, _) = queue.handle(.left(order[order.count - 1]), at: .zero).first {
+            order.append(ticket)
+        }
+        return Array(order.dropFirst())
+    }
+
+    @Test func `a chain counts from its step to the end of the build, and a new step counts as long`() throws {
+        var (builder, world) = (GraphBuilder(), SolverHarness(seed: 1))
+        let first = builder.run("first", on: builder.source("docker-image://base"))
+        let (known, new) = (builder.run("known", on: first), builder.run("new", on: first))
+        world.held = ["first"]
+        try world.request("b", builder.graph(for: builder.copy("/a", from: known, onto: new)))
+        world.send(.expected(build: "b", [first.vertex: 1, known.vertex: 5]))
+        let id = VertexID(digest: first.vertex)
+        #expect(
+            world.solver.outlook(of: id) == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
+        // A keeper answers.
+        world.send(.expected(build: "b", [new.vertex: 8]))
+        #expect(world.solver.outlook(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
+    }
+
+    @Test func `small builds go first and long chains next, and neither passes others for ever`() {
+        let (short, long) = (step("short", chain: 20), step("long", chain: 1e9))
+        let small = step("small", chain: 1, isSmall: true)
+        #expect(order([short, step("long", chain: 90), long, small]) == [3, 2, 1, 0])
+        #expect(order([short] + Array(repeating: small, count: 9)).firstIndex(of: 0) == SlotQueue.smallStreakMax)
+        #expect(order([short] + Array(repeating: long, count: 300)).prefix(258).contains(0))
+    }
+
+    @Test func `a step expects to wait for the running one and for those that are more urgent`() {
+        var queue = SlotQueue(slots: 1)
+        for (ticket, chain) in [10.0, 20, 90].enumerated() {
+            _ = queue.handle(.requested(ticket, step("\(ticket)", chain: chain)), at: .zero)
+        }
+        let waits = [5.0, 50, .nan].map {
+            queue.expectedWait(of: DurationEstimate(seconds: 1, chainSeconds: $0), behind: [], at: .zero + .seconds(4))
+        }
+        #expect(waits == [26, 16, 26])
+    }
+
+    @Test func `a long queue gives away steps behind its most urgent one, and asks their taker again`() {
+        let steps = (0..<40).map {
+            RebalancePolicy.Step(
+                number: $0, since: .zero, inputs: [], outlook: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
+        }
+        let peers = (2...200).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
+        let own = PeerID(rawValue: 1)
+        var (relief, takers) = (RebalancePolicy(node: own), [PeerID]())
+        for round in 1...4 {
+            let now = MonotonicInstant.zero + .seconds(2 * round)
+            var effects = relief.handle(.due(steps, peers: peers), at: now)
+            while case .ask(let question) = effects.first {
+                let offers = ((question.asksHome ? [own] : []) + question.peers).map { peer in
+                    var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, seeksSlots: true)
+                    // The first step waits as long here as anywhere.
+                    let behind: Double = 99 - (question.step?.outlook?.chainSeconds ?? 99)
+                    offer.waitSeconds = peer == own ? 10 + 10 * behind : takers.contains(peer) ? 9 : 10
+                    return offer
+                }
+                effects = relief.handle(.offered(offers), at: now)
+            }
+            for case .giveBack(_, let taker) in effects { takers.append(taker) }
+        }
+        #expect(takers.count > 1 && Set(takers).count == 1, "\(takers)")
+    }
+
+    @Test func `all homes ask the same keeper, each once`() throws {
+        let peers = (1...9).map { PeerID(rawValue: $0) }
+        var keepers = EstimateOwners()
+        let asked = (0..<2).map { _ in
+            keepers.questions(for: ["make"], home: PeerID(rawValue: 77), peers: peers).map(\.keeper)
+        }
+        let keeper = try #require(EstimateOwners.keeper(of: "make", among: peers.reversed()))
+        #expect(asked == [[keeper], []])
+    }
+}

@@ -1,0 +1,100 @@
+import CacheMap
+import ClusterModel
+import OCI
+import Solver
+import Testing
+
+/// How a step gets the right to run, or the result of another run.
+@Suite struct ExecutionStateTests {
+    private let key = CacheKey(Digest.of([1]))
+    private let home = PeerID(rawValue: 1)
+    private let peers = (2...6).map { PeerID(rawValue: $0) }
+
+    private func record(on holders: PeerID...) -> FoundRecord {
+        FoundRecord(canonicalKey: key, result: VertexResult(outputs: [.scratch], holders: holders))
+    }
+
+    // MARK: Claims
+
+    @Test func `arbiters are asked in the order of their weights, then the step runs without a claim`() {
+        var search = ClaimSearch(key: key, claimant: home)
+        var effect = search.handle(.begun(members: peers))
+        var left = [home] + peers
+        for _ in 0..<ClaimSearch.attemptsMax {
+            let owner = RendezvousHash.owner(of: key.digest, among: left)
+            #expect(owner.map { .ask($0) } == effect)
+            if owner != home { left.removeAll { $0 == owner } }
+            effect = search.handle(.unanswered(members: peers))
+        }
+        #expect(effect == .runUnclaimed)
+    }
+
+    @Test func `a node alone asks itself again when it has turned its own claim away`() {
+        var search = ClaimSearch(key: key, claimant: home)
+        #expect(search.handle(.begun(members: [])) == .ask(home))
+        for _ in 1..<ClaimSearch.attemptsMax { #expect(search.handle(.unanswered(members: [])) == .ask(home)) }
+        #expect(search.handle(.unanswered(members: [])) == .runUnclaimed)
+    }
+
+    @Test func `waiting claims are told which node has the key, also when it passes on`() {
+        var arbiter = ClaimArbiter()
+        let ids = (0..<3).map { ClaimID(number: $0) }
+        #expect(arbiter.claim(key, by: ids[0], from: peers[0]) == [.grant(ids[0])])
+        #expect(arbiter.claim(key, by: ids[1], from: peers[1]) == [.tell(ids[1], holder: peers[0])])
+        #expect(arbiter.claim(key, by: ids[2], from: peers[2]) == [.tell(ids[2], holder: peers[0])])
+        #expect(arbiter.release(ids[0]) == [.grant(ids[1]), .tell(ids[2], holder: peers[1])])
+    }
+
+    // MARK: Steps
+
+    @Test func `the own record comes first, then the claim, whose outcome a holder has to confirm`() {
+        var course = ExecutionState()
+        #expect(course.handle(.begun) == .look)
+        #expect(course.handle(.looked(nil)) == .claim(rejecting: nil))
+        #expect(course.handle(.outcome(.record(record(on: peers[0], peers[1])))) == .confirm(at: peers[0]))
+        #expect(course.handle(.confirmed(nil)) == .confirm(at: peers[1]))
+        #expect(course.handle(.confirmed(record(on: peers[1]))) == .take(record(on: peers[1])))
+    }
+
+    @Test func `a step whose outcomes nobody confirms runs without a claim`() {
+        var course = ExecutionState()
+        var effect = course.handle(.begun)
+        for rejection in 0..<ExecutionState.rejectionsMax {
+            #expect(effect == .look)
+            #expect(course.handle(.looked(nil)) == .claim(rejecting: rejection == 0 ? nil : peers[0]))
+            #expect(course.handle(.outcome(.record(record(on: peers[0])))) == .confirm(at: peers[0]))
+            effect = course.handle(.confirmed(nil))
+        }
+        #expect(effect == .runUnclaimed)
+    }
+
+    @Test func `the failure of another node's run is this one's too`() {
+        var course = ExecutionState()
+        _ = course.handle(.begun)
+        _ = course.handle(.looked(nil))
+        let failure = VertexFailure("exit code: 3", exitCode: 3)
+        #expect(course.handle(.outcome(.failed(failure))) == .fail(failure))
+    }
+
+    // MARK: Records
+
+    @Test func `the least busy peer gives its record, and the others that have the key hold it too`() {
+        var search = RecordSearch()
+        #expect(search.handle(.hinted(peers)) == .ask(Array(peers.prefix(RecordSearch.askedMax))))
+        let answers: [PeerID: RecordSearch.Answer] = [
+            peers[0]: .silent, peers[1]: .held(load: 4), peers[2]: .held(load: 1),
+        ]
+        #expect(search.handle(.answered(answers)) == .confirm(at: peers[2]))
+        #expect(search.handle(.confirmed(nil)) == .confirm(at: peers[1]))
+        let found = search.handle(.confirmed(record(on: peers[1])))
+        #expect(found == .found(record(on: peers[1], peers[2])))
+    }
+
+    @Test func `a search ends without a record when there is no hint, or no peer has the key`() {
+        var search = RecordSearch()
+        #expect(search.handle(.hinted([])) == .missed)
+        #expect(search.handle(.hinted([peers[0], peers[1]])) == .ask([peers[0], peers[1]]))
+        #expect(search.handle(.answered([peers[0]: .denied, peers[1]: .silent])) == .confirm(at: peers[1]))
+        #expect(search.handle(.confirmed(nil)) == .missed)
+    }
+}

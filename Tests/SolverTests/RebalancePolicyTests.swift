@@ -1,0 +1,81 @@
+import ClusterModel
+import OCI
+import Solver
+import Testing
+
+@Suite struct RebalancePolicyTests {
+    private func peer(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
+
+    /// A step whose input takes two seconds to a node that lacks it.
+    private func step(_ number: Int, shunned: [PeerID] = [], platform: Platform? = nil) -> RebalancePolicy.Step {
+        let chain = LayerChain([LayerDescriptor(id: Digest.of([1]), bytes: 200_000_000)])
+        return RebalancePolicy.Step(
+            number: number, since: .zero, constraints: PlacementConstraints(platform: platform),
+            inputs: [Assignment.Input(chain: chain, holders: [])], shunned: shunned)
+    }
+
+    /// One round among nodes that answer with the load that is known of them; the steps that move, and where.
+    private func round(_ steps: [RebalancePolicy.Step], _ peers: [NodeInfo], after seconds: Double) -> [Int: PeerID] {
+        var relief = RebalancePolicy(node: peer(1))
+        let now = MonotonicInstant.zero + .seconds(seconds)
+        var (effects, moves) = (relief.handle(.due(steps, peers: peers), at: now)[...], [Int: PeerID]())
+        while let effect = effects.popFirst() {
+            switch effect {
+            case .giveBack(let number, let node): moves[number] = node
+            case .ask(let question):
+                let offers = peers.filter { question.peers.contains($0.peer) }.map {
+                    Candidate(
+                        peer: $0.peer, slots: $0.slots, running: $0.running, queued: $0.queued,
+                        bytesToPull: question.layers.totalBytes)
+                }
+                effects += relief.handle(.offered(offers), at: now)
+            }
+        }
+        return moves
+    }
+
+    @Test func `the oldest step moves to the free slot once it has waited as long as its inputs take`() {
+        let peers = [NodeInfo(peer: peer(2), slots: 2, running: 2), NodeInfo(peer: peer(3), slots: 2, running: 1)]
+        #expect(round([step(1), step(2)], peers, after: 1.9).isEmpty)
+        #expect(round([step(1), step(2)], peers, after: 2) == [1: peer(3)])
+        let joined = [NodeInfo(peer: peer(4), slots: 2)]
+        #expect(round([step(1), step(2), step(3)], joined, after: 2) == [1: peer(4), 2: peer(4)])
+    }
+
+    @Test func `no step moves to a node that would not get it from its home`() {
+        let (own, other) = (Platform(os: "linux", architecture: "amd64"), Platform(os: "linux", architecture: "arm64"))
+        let peers = [
+            NodeInfo(peer: peer(2), standing: .draining, slots: 1),
+            NodeInfo(peer: peer(3), standing: .unable, slots: 1),
+            NodeInfo(peer: peer(4), isSuspect: true, slots: 1), NodeInfo(peer: peer(5), platforms: [other], slots: 1),
+            NodeInfo(peer: peer(6), slots: 1), NodeInfo(peer: peer(7), slots: 2, running: 1, queued: 1),
+            NodeInfo(peer: peer(8), standing: .strained, slots: 1),
+        ]
+        let steps = [step(1, shunned: [peer(6)], platform: own)]
+        #expect(round(steps, peers, after: 4).isEmpty)
+        #expect(round(steps, peers, after: RebalancePolicy.strainedSeconds) == [1: peer(8)])
+    }
+
+    @Test func `a queued step moves only to a node that satisfies its constraints`() throws {
+        var waiting = step(1)
+        waiting.constraints.entitlements = ["network.host"]
+        waiting.constraints.labels = [try #require(LabelConstraint(flag: "disk=ssd"))]
+        var peers = (2...4).map { NodeInfo(peer: peer($0), slots: 1) }
+        peers[0].labels = ["disk": "ssd"]
+        peers[1].capabilities = NodeCapabilities(entitlements: ["network.host"])
+        #expect(round([waiting], peers, after: 4).isEmpty)
+        (peers[2].labels, peers[2].capabilities) = (peers[0].labels, peers[1].capabilities)
+        #expect(round([waiting], peers, after: 4) == [1: peer(4)])
+    }
+
+    @Test func `a home shuns a named node that it did not take, and a step that keeps coming back has to stay`() throws
+    {
+        var (builder, world) = (GraphBuilder(), SolverHarness(seed: 1))
+        try world.request("b", builder.graph(for: builder.source("docker-image://base")))
+        world.settle()
+        var moves = StepMoves(PlacementRequest(assignment: try #require(world.runs.last), segment: []))
+        var shunned = [moves.placed(on: peer(1))]
+        while shunned.last != .some(nil), moves.givenBack(for: peer(2)) { shunned.append(moves.placed(on: peer(1))) }
+        #expect(shunned.prefix(2) == [[], [peer(2)]] && shunned.count == StepMoves.movesMax + 1)
+    }
+}

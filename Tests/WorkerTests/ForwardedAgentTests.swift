@@ -1,0 +1,52 @@
+import Foundation
+import Interfaces
+import Synchronization
+import Testing
+
+@testable import Worker
+
+/// An SSH agent of the client, as programs of the node see it.
+@Suite(.timeLimit(.minutes(1))) struct ForwardedAgentTests {
+    /// An agent that refuses everything, and remembers what it was asked.
+    private final class Agent: StepSession, ByteDuplex {
+        let asked = Mutex<[UInt8]>([])
+        private let answers = AsyncStream<[UInt8]>.makeStream()
+
+        func secret(_ id: String) async throws -> [UInt8]? { nil }
+        func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
+        func hasSSHAgent(_ id: String) async throws -> Bool { true }
+        func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { self }
+
+        func read() async throws -> [UInt8]? {
+            for await answer in answers.stream { return answer }
+            return nil
+        }
+        func write(_ bytes: [UInt8]) async throws {
+            asked.withLock { $0 += bytes }
+            // SSH_AGENT_FAILURE
+            answers.continuation.yield([0, 0, 0, 1, 5])
+        }
+        func finishWriting() async { answers.continuation.finish() }
+        func close() { answers.continuation.finish() }
+    }
+
+    @Test func `a program asks the client's agent, as long as it is lent`() async throws {
+        let agent = Agent()
+        let path = Mutex("")
+        try await ForwardedAgent.lend("default", of: agent) { socket in
+            path.withLock { $0 = socket }
+            let program = Process()
+            program.executableURL = URL(fileURLWithPath: "/usr/bin/ssh-add")
+            program.arguments = ["-l"]
+            program.environment = ["SSH_AUTH_SOCK": socket]
+            program.standardError = FileHandle.nullDevice
+            await withCheckedContinuation { ended in
+                program.terminationHandler = { _ in ended.resume() }
+                do { try program.run() } catch { ended.resume() }
+            }
+        }
+        // SSH_AGENTC_REQUEST_IDENTITIES
+        #expect(agent.asked.withLock(\.self).starts(with: [0, 0, 0, 1, 11]))
+        #expect(!FileManager.default.fileExists(atPath: path.withLock(\.self)))
+    }
+}
