@@ -17,15 +17,6 @@ let own: [SwiftSetting] = [
 /// Simulations and tests run them millions of times. A failed precondition still says its values.
 let core = own + [.unsafeFlags(["-O", "-assert-config", "Debug"], .when(configuration: .debug))]
 
-/// Settings of the code that a client runs once and ends: it names generic types by calls, not by mangled names.
-///
-/// For each protocol in such a name the runtime reads all conformances of the program (docs/performance.md).
-let client =
-    own + [
-        .unsafeFlags(
-            ["-Xfrontend", "-disable-concrete-type-metadata-mangled-name-accessors"], .when(configuration: .release))
-    ]
-
 /// Swift's runtime as a part of the executable: as libraries it costs each start 12,000 look-ups of symbols.
 ///
 /// Objects that were compiled for the shared Foundation do not name the archives that the static one needs. Constants lie in
@@ -40,6 +31,7 @@ let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")
 let protobuf: Target.Dependency = .product(name: "SwiftProtobuf", package: "swift-protobuf")
 let grpcCore: Target.Dependency = .product(name: "GRPCCore", package: "grpc-swift-2")
 let grpcProtobuf: Target.Dependency = .product(name: "GRPCProtobuf", package: "grpc-swift-protobuf")
+let argumentParser: Target.Dependency = .product(name: "ArgumentParser", package: "swift-argument-parser")
 let deque: Target.Dependency = .product(name: "DequeModule", package: "swift-collections")
 
 /// A target in the folder of its name, which lies in `Sources`, in one of its groups, or in `Tools`.
@@ -50,8 +42,8 @@ func target(
 }
 
 /// An executable that only developers run.
-func tool(_ name: String, _ dependencies: [Target.Dependency]) -> Target {
-    .executableTarget(name: name, dependencies: dependencies, path: "Tools/\(name)", swiftSettings: own)
+func tool(_ name: String, in folder: String, _ dependencies: [Target.Dependency]) -> Target {
+    .executableTarget(name: name, dependencies: dependencies, path: "\(folder)/\(name)", swiftSettings: own)
 }
 
 /// One of Debian's C libraries: its headers as a module, no code.
@@ -95,243 +87,241 @@ let package = Package(
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
+        .target(name: "DashboardAssets", path: "Sources/Node/DashboardAssets", exclude: ["site"]),
 
-        // Values.
-        target("OCI", in: "Sources/Values", ["COpenSSL"], settings: core),
-        target("ClusterModel", in: "Sources/Values", ["OCI"], settings: core),
-        target("PathPatterns", in: "Sources/Values", [], settings: core),
-        target("Ports", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
-        target("DiskAccount", ["ClusterModel", "OCI", "Ports"]),
-        target("LiveItems", ["ClusterModel", "OCI", "Ports"]),
-        target("LLB", in: "Sources/Values", ["OCI", protobuf]),
-        target("SourcePolicies", in: "Sources/Values", ["LLB"]),
-
-        // Cores: no I/O, no clock, no task.
-        target("ClusterKeys", in: "Sources/Keys", ["ClusterModel"], settings: core),
-        target("Gossip", ["ClusterModel"], settings: core),
-        target("CacheMap", ["ClusterModel", "OCI"], settings: core),
-        target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
-        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "SourcePolicies", protobuf]),
-        target("DockerfileFrontend", ["LLB", "OCI", "PathPatterns"]),
-        target("StepInputs", ["LLB", "OCI", "Transfer", protobuf]),
-        target("Provenance", ["LLB", "OCI", protobuf]),
-
-        // Adapters: one foreign thing each.
-        target("Sodium", in: "Sources/Keys", ["ClusterKeys", "COpenSSL", "CSodium"]),
+        // System interfaces.
+        target("Admission", in: "Sources/System", []),
         target("Files", in: "Sources/System", ["CLinux"]),
+        target("HTTP", in: "Sources/System", ["CCurl"]),
+        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
-        target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
         target("Tasks", in: "Sources/System", []),
-        target("Admission", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", []),
-        target("Wire", ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
-        target("GossipShell", in: "Sources/Node", ["ClusterModel", "Gossip", "Wire", logging]),
-        target("ContentStore", in: "Sources/Layers", ["CDeflate", "CLinux", "Files", "OCI", "Tasks"]),
-        target("Archive", in: "Sources/Layers", ["CZlib", "CZstd", "OCI", "Transfer"]),
-        target("Records", in: "Sources/Layers", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
+        target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
+
+        // Values and formats.
+        target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
+        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
+        target("LLB", in: "Sources/Model", ["OCI", protobuf]),
+        target("OCI", in: "Sources/Model", ["COpenSSL"], settings: core),
+        target("PathPatterns", in: "Sources/Model", [], settings: core),
+        target("SourcePolicies", in: "Sources/Model", ["LLB"]),
+
+        // Encrypted connections between nodes.
+        target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
+        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "COpenSSL", "CSodium"]),
         target(
-            "Snapshots", in: "Sources/Layers",
-            ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
-        target("HTTP", in: "Sources/System", ["CCurl"]),
-        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
-        target("Registry", in: "Sources/Layers", ["HTTP", "OCI", "Ports", logging]),
-        target(
-            "Images", in: "Sources/Layers",
-            [
-                "Archive", "CDeflate", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP",
-                "OCI", "Ports", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
-            ]),
-        target("ImageComparison", in: "Sources/Layers", ["Archive", "OCI", "Registry", "Transfer"]),
-        target("CacheExchange", in: "Sources/Layers", ["HTTP", "Images", "OCI", "Ports", "Registry"]),
-        target(
-            "Git", in: "Sources/Layers",
-            ["ClusterModel", "Files", "HTTP", "OCI", "Ports", "Processes", "Signatures", "Snapshots", "Tasks"]),
+            "Wire", in: "Sources/Transport",
+            ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
+
+        // Decision logic: no I/O, clock or tasks.
+        target("CacheMap", ["ClusterModel", "OCI"], settings: core),
+        target("Gossip", ["ClusterModel"], settings: core),
+        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "SourcePolicies", protobuf]),
+        target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
+
+        // Containers and file operations.
         target(
             "Worker",
             [
-                "Archive", "CLinux", "ClusterModel", "CSeccomp", "Files", "LLB", "OCI", "PathPatterns", "Ports",
+                "Archive", "CLinux", "ClusterModel", "CSeccomp", "Files", "Interfaces", "LLB", "OCI", "PathPatterns",
                 "Processes", "Snapshots", "Tasks", "Transfer",
             ]),
-        target("ClientProtocol", in: "Sources/BuildKit", ["LLB", grpcCore, grpcProtobuf, protobuf]),
-        target("FileSync", in: "Sources/BuildKit", ["ClientProtocol", "Files", "PathPatterns", protobuf]),
-        target(
-            "HTTP2", in: "Sources/BuildKit",
-            ["Admission", "CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
-        target("TraceExport", in: "Sources/BuildKit", ["HTTP", "HTTP2", "Tasks", "Telemetry", grpcCore, logging]),
 
-        // One node, floor by floor.
+        // Storage.
+        target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "OCI", "Transfer"]),
+        target("ContentStore", in: "Sources/Storage", ["CDeflate", "CLinux", "Files", "OCI", "Tasks"]),
+        target("ImageDiff", in: "Sources/Storage", ["Archive", "OCI", "Registry", "Transfer"]),
+        target("Registry", in: "Sources/Storage", ["HTTP", "Interfaces", "OCI", logging]),
         target(
-            "Peers", in: "Sources/Node",
+            "Snapshots", in: "Sources/Storage",
+            ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
+
+        // Frontends, sources and exporters.
+        target("DockerfileFrontend", in: "Sources/Frontend", ["LLB", "OCI", "PathPatterns"]),
+        target(
+            "GitSource", in: "Sources/Source",
+            ["ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Processes", "Signatures", "Snapshots", "Tasks"]),
+        target(
+            "Images", in: "Sources/Source",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "GossipShell", "OCI", "Ports", "Sodium", "Solver",
-                "Tasks", "Telemetry", "Wire", logging, protobuf,
+                "Archive", "CDeflate", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP",
+                "Interfaces", "OCI", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
+            ]),
+        target("Provenance", in: "Sources/Exporter", ["LLB", "OCI", protobuf]),
+
+        // Cache.
+        target("CacheMiss", in: "Sources/Cache", ["LLB", "OCI", "Transfer", protobuf]),
+        target("CacheRecords", in: "Sources/Cache", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
+        target("GarbageCollection", in: "Sources/Cache", ["ClusterModel", "Interfaces", "OCI"]),
+        target("RemoteCache", in: "Sources/Cache", ["HTTP", "Images", "Interfaces", "OCI", "Registry"]),
+
+        // The node.
+        target(
+            "Cluster", in: "Sources/Node",
+            [
+                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "Interfaces", "OCI", "Sodium", "Solver", "Tasks",
+                "Telemetry", "Wire", logging, protobuf,
             ]),
         target(
-            "Executing", in: "Sources/Node",
+            "Coordinator", in: "Sources/Node",
             [
-                "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DiskAccount", "Files", "Git", "Gossip",
-                "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Records", "Registry",
-                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel",
+                "DockerfileFrontend", "Execution", "Files", "GitSource", "Gossip", "Images", "Interfaces", "LLB", "OCI",
+                "PathPatterns", "Provenance", "Registry", "RemoteCache", "Snapshots", "Solver", "SourcePolicies",
+                "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
-            "History", in: "Sources/Node",
-            ["ClusterModel", "ContentStore", "Files", "Gossip", "OCI", "Peers", "Ports", "Tasks", logging]),
-        target(
-            "LivePage", in: "Sources/Node",
-            ["ClusterModel", "Gossip", "LiveItems", "OCI", "Peers", "Ports", "Tasks"]),
-        target(
-            "Home", in: "Sources/Node",
+            "Daemon", in: "Sources/Node",
             [
-                "CacheExchange", "CacheMap", "ClusterModel", "ContentStore", "DockerfileFrontend", "Executing", "Files",
-                "Git", "Gossip", "Images", "LiveItems", "LLB", "OCI", "PathPatterns", "Peers", "Ports", "Provenance",
-                "Records",
-                "Registry", "Snapshots", "Solver", "SourcePolicies", "StepInputs", "Tasks", "Telemetry", "Transfer",
-                "Worker",
+                "CacheMap", "CacheRecords", "CLinux", "Cluster", "ClusterKeys", "ClusterModel", "ContentStore",
+                "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
+                "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "Images", "Interfaces",
+                "OCI", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker",
                 logging, protobuf,
             ]),
         target(
-            "PeerRuntime", in: "Sources/Node",
-            [
-                "CacheMap", "CLinux", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Git", "Gossip", "GossipShell", "History", "Home", "Images", "LiveItems", "LivePage", "OCI",
-                "HTTP", "Peers", "Ports",
-                "Records", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire",
-                "Worker", logging, protobuf,
-            ]),
-        .target(name: "PageFiles", path: "Sources/Node/PageFiles", exclude: ["site"]),
+            "Dashboard", in: "Sources/Node",
+            ["Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI", "Tasks"]),
+        target("DashboardModel", in: "Sources/Node", ["ClusterModel", "Interfaces", "OCI"]),
         target(
-            "Watching", in: "Sources/Node",
-            ["HTTPServing", "LivePage", "PageFiles", "PeerRuntime", "Ports", "Tasks", "Telemetry"]),
-        target("Why", in: "Sources/BuildKit", ["ClientProtocol", "OCI", "Ports", "StepInputs", protobuf]),
-        target(
-            "BuildKitAPI", in: "Sources/BuildKit",
+            "Execution", in: "Sources/Node",
             [
-                "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LiveItems", "LLB", "OCI", "Ports",
-                "SourcePolicies", "Tasks",
-                "StepInputs", "Telemetry", "Why",
-                grpcCore, grpcProtobuf, logging, protobuf,
-            ]),
-        target(
-            "BuildClient", in: "Sources/BuildKit",
-            [
-                "ClientProtocol", "FileSync", "HTTP2", "LLB", "OCI", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
+                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
+                "GarbageCollection", "GitSource", "Gossip", "Images", "Interfaces", "LLB", "OCI", "PathPatterns",
+                "Registry", "RemoteCache", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging,
                 protobuf,
-            ], settings: client),
+            ]),
+        target(
+            "History", in: "Sources/Node",
+            ["Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging]),
+
+        // BuildKit's API, and its client.
+        target(
+            "Client", in: "Sources/API",
+            [
+                "FileSync", "GRPCTransport", "LLB", "OCI", "Protos", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
+                protobuf,
+            ]),
+        target(
+            "ControlAPI", in: "Sources/API",
+            [
+                "CacheMiss", "DashboardModel", "FileSync", "GarbageCollection", "GRPCTransport", "Interfaces", "LLB",
+                "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
+            ]),
+        target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", protobuf]),
+        target(
+            "GRPCTransport", in: "Sources/API",
+            ["Admission", "CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
+        target("Protos", in: "Sources/API", ["LLB", grpcCore, grpcProtobuf, protobuf]),
+        target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
+
+        // The command line.
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "BuildClient", "BuildKitAPI", "ClientProtocol", "ClusterModel", "DiskAccount",
-                "DockerfileFrontend", "HTTP", "HTTPServing", "ImageComparison", "LivePage", "OCI", "PeerRuntime",
-                "Ports",
-                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Watching",
-                "Worker",
+                "Admission", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
+                "GarbageCollection", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "OCI", "Protos", "Provenance",
+                "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Worker", argumentParser,
                 logging,
-                .product(name: "ArgumentParser", package: "swift-argument-parser"),
             ],
-            swiftSettings: client, linkerSettings: [staticRuntime]),
-        // Mutated messages and archives into every decoder. Quick to build: cores, Wire and Snapshots, no gRPC.
+            swiftSettings: own, linkerSettings: [staticRuntime]),
+
+        // Programs for contributors.
         tool(
-            "Fuzz",
+            "Fuzz", in: "Tools",
             [
                 "Archive", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots", "Sodium",
                 "Transfer", "Wire",
             ]),
-        tool("GossipBench", ["ClusterModel", "Gossip", "GossipShell", "Sodium", "UVLoop", "Wire", logging]),
-        tool(
-            "TransferBench",
-            [
-                "CacheMap", "ClusterModel", "ContentStore", "OCI", "Records", "Snapshots", "Sodium", "Transfer", "Wire",
-                logging,
-            ]),
+        tool("GossipBench", in: "Tools", ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
+        tool("LinkBenchmark", in: "Tools", ["ClusterModel", "Sodium", "Wire", logging]),
+        tool("Simulate", in: "Tools", ["CacheMap", "Gossip", "Simulation", argumentParser]),
         target(
             "Simulation", in: "Tools",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "DiskAccount", "Gossip", "LLB", "OCI", "Ports", "Solver",
-                protobuf,
+                "CacheMap", "ClusterKeys", "ClusterModel", "GarbageCollection", "Gossip", "Interfaces", "LLB", "OCI",
+                "Solver", protobuf,
             ], settings: core),
         tool(
-            "Simulate",
-            ["CacheMap", "Gossip", "Simulation", .product(name: "ArgumentParser", package: "swift-argument-parser")]),
+            "TransferBench", in: "Tools",
+            [
+                "CacheMap", "CacheRecords", "ClusterModel", "ContentStore", "OCI", "Snapshots", "Sodium", "Transfer",
+                "Wire", logging,
+            ]),
 
-        // What `scripts/bench link` runs.
-        tool("LinkBenchmark", ["ClusterModel", "Sodium", "Wire", logging]),
-
-        // A real registry and a small HTTP server for the tests that need one.
-        .target(
-            name: "RegistryFixtures", path: "Tests/RegistryFixtures", swiftSettings: own),
-        tests("OCITests", ["OCI"]),
-        tests("ClusterModelTests", ["ClusterModel", "OCI"]),
-        tests("PathPatternsTests", ["PathPatterns"]),
-        tests("DiskAccountTests", ["CacheMap", "ClusterModel", "DiskAccount", "OCI", "Ports"]),
-        tests("LiveItemsTests", ["ClusterModel", "LiveItems", "OCI", "Ports"]),
-        tests("FileSyncTests", ["ClientProtocol", "CLinux", "FileSync", protobuf]),
-        tests("HTTP2Tests", ["HTTP2", grpcCore]),
-        tests("LLBTests", ["LLB", "OCI", protobuf]),
-        tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
-        tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
-        tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
-        tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
-        tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),
-        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
-        tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
-        tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
-        tests("StepInputsTests", ["LLB", "OCI", "StepInputs", "Transfer", protobuf]),
-        tests("SodiumTests", ["ClusterKeys", "Sodium"]),
+        // Tests.
         tests("AdmissionTests", ["Admission"]),
-        tests("TasksTests", ["Tasks"]),
-        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
-        tests("FilesTests", ["Files", "Rootless"]),
-        tests("UVLoopTests", ["UVLoop"]),
-        tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
-        tests("ContentStoreTests", ["ContentStore", "OCI"]),
-        tests("HistoryTests", ["ClusterModel", "ContentStore", "History", "OCI", "Ports", logging]),
-        tests("ImageComparisonTests", ["Archive", "ImageComparison", "OCI", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ClusterModel", "OCI", "Transfer"]),
-        tests("SnapshotsTests", ["Archive", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
-        tests("GitTests", ["Git", "OCI", "Ports", "RegistryFixtures", "Snapshots"]),
-        tests("RecordsTests", ["CacheMap", "ClusterModel", "OCI", "Records"]),
-        tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
+        tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
+        tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
+        tests("ClientTests", ["Client", "Protos", grpcCore]),
+        tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
+        tests("ClusterModelTests", ["ClusterModel", "OCI"]),
+        tests("ContentStoreTests", ["ContentStore", "OCI"]),
+        tests(
+            "ControlAPITests",
+            [
+                "ControlAPI", "FileSync", "GarbageCollection", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
+                "SourcePolicies", grpcCore, logging, protobuf,
+            ]),
+        tests(
+            "DaemonTests",
+            [
+                "CacheMap", "CacheRecords", "Cluster", "ClusterKeys", "ClusterModel", "ContentStore", "Coordinator",
+                "Daemon", "Execution", "Files", "GarbageCollection", "Gossip", "History", "HTTP", "Images",
+                "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures", "RemoteCache", "Snapshots",
+                "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
+            ]),
+        tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
+        tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
+        tests("EndToEndTests", ["Client", "ClusterModel", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
+        tests("FilesTests", ["Files", "Rootless"]),
+        tests("FileSyncTests", ["CLinux", "FileSync", "Protos", protobuf]),
+        tests("GarbageCollectionTests", ["CacheMap", "ClusterModel", "GarbageCollection", "Interfaces", "OCI"]),
+        tests("GitSourceTests", ["GitSource", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
+        tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
+        tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),
+        tests("HistoryTests", ["ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging]),
         tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
-        tests("RegistryTests", ["HTTP", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
+        tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
         tests(
             "ImagesTests",
             [
-                "Archive", "ClusterModel", "ContentStore", "Images", "OCI", "Ports", "Registry", "RegistryFixtures",
-                "HTTP", "Snapshots", logging,
+                "Archive", "ClusterModel", "ContentStore", "HTTP", "Images", "Interfaces", "OCI", "Registry",
+                "RegistryFixtures", "Snapshots", logging,
             ]),
-        tests(
-            "CacheExchangeTests",
-            ["CacheExchange", "HTTP", "Images", "OCI", "Ports", "Registry", "RegistryFixtures", logging]),
-        tests(
-            "WorkerTests",
-            ["ClusterModel", "Files", "LLB", "OCI", "Ports", "Processes", "Snapshots", "Transfer", "Worker"]),
-        tests(
-            "PeerRuntimeTests",
-            [
-                "CacheExchange", "CacheMap", "ClusterKeys", "ClusterModel", "ContentStore", "DiskAccount", "Executing",
-                "Files", "Gossip", "History", "Home", "Images", "LLB", "OCI", "PeerRuntime", "Peers", "Ports",
-                "HTTP", "Provenance", "Records", "Registry", "RegistryFixtures", "Snapshots", "Sodium", "Solver",
-                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
-            ]),
-        tests(
-            "BuildKitAPITests",
-            [
-                "BuildKitAPI", "ClientProtocol", "DiskAccount", "FileSync", "HTTP2", "LLB", "OCI", "Ports",
-                "SourcePolicies", grpcCore, logging, protobuf,
-            ]),
-        tests("BuildClientTests", ["BuildClient", "ClientProtocol", grpcCore]),
+        tests("LLBTests", ["LLB", "OCI", protobuf]),
+        tests("OCITests", ["OCI"]),
+        tests("PathPatternsTests", ["PathPatterns"]),
         tests(
             "PeerBuildTests",
             [
-                "BuildClient", "ClientProtocol", "DiskAccount", "ImageComparison", "OCI", "PeerBuild", "Ports",
-                "HTTP", "Provenance", "Registry", "Worker",
-                protobuf, .product(name: "ArgumentParser", package: "swift-argument-parser"),
+                "Client", "GarbageCollection", "HTTP", "ImageDiff", "Interfaces", "OCI", "PeerBuild", "Protos",
+                "Provenance", "Registry", "Worker", argumentParser, protobuf,
             ]),
+        tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
+        target("RegistryFixtures", in: "Tests", []),
+        tests("RegistryTests", ["HTTP", "Interfaces", "OCI", "Registry", "RegistryFixtures", logging]),
         tests(
-            "EndToEndTests",
-            ["BuildClient", "ClientProtocol", "ClusterModel", "OCI", "Provenance", "RegistryFixtures", grpcCore]),
+            "RemoteCacheTests",
+            ["HTTP", "Images", "Interfaces", "OCI", "Registry", "RegistryFixtures", "RemoteCache", logging]),
+        tests("SnapshotsTests", ["Archive", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
+        tests("SodiumTests", ["ClusterKeys", "Sodium"]),
+        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
+        tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
+        tests("TasksTests", ["Tasks"]),
+        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
+        tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),
+        tests("UVLoopTests", ["UVLoop"]),
+        tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
+        tests(
+            "WorkerTests",
+            ["ClusterModel", "Files", "Interfaces", "LLB", "OCI", "Processes", "Snapshots", "Transfer", "Worker"]),
     ],
     swiftLanguageModes: [.v6]
 )
