@@ -108,6 +108,28 @@ extension EndToEnd {
             }
         }
 
+        @Test func `the Dockerfile may be given as a URL`() async throws {
+            let server = try await LoopbackHTTPServer.start { request in
+                request.target == "/app" ? .init(200, body: Array("FROM scratch\nCOPY a /b".utf8)) : .init(404)
+            }
+            try await withWorkspace { workspace in
+                let node = try TestNode("a", in: workspace, keyFile: nil)
+                try await node.start()
+                let context = try workspace.context("this Dockerfile is not used", ["a": "copied"])
+                let build = "\(try TestNode.binary()) build -H \(node.address) -f http://\(server.host)"
+                let commands = ["\(build)/app \(context)", "tar -C \(context) -c . | \(build)/app -"]
+                for (index, command) in commands.enumerated() {
+                    let output = "\(workspace.path)/out\(index)"
+                    try await workspace.check(["sh", "-c", "\(command) -o \(output)"])
+                    #expect(try workspace.text(of: output + "/b") == "copied")
+                }
+                let missing = try await workspace.run(["sh", "-c", "\(build)/missing \(context)"])
+                #expect(missing.status == 1)
+                #expect(missing.errors.contains("status 404"), "\(missing)")
+            }
+            try await server.stop()
+        }
+
         @Test func `a build policy is never ignored silently`() async throws {
             try await withWorkspace { workspace in
                 let node = try TestNode("a", in: workspace, keyFile: nil)

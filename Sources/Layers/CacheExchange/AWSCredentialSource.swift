@@ -10,7 +10,7 @@ enum AWSCredentialSource: Sendable, Hashable {
     /// The role of an EC2 instance, by IMDSv2.
     case instance(endpoint: String)
 
-    /// Profile settings that select credentials which are not implemented; ignoring them would use another identity.
+    /// Profile settings that are refused with an error, because ignoring them would use another identity.
     private static let unsupportedKeys = ["role_arn", "credential_process", "sso_session", "sso_start_url"]
 
     /// Chooses the source; `read` returns the text of a file, or nil.

@@ -21,7 +21,8 @@ struct BuildCommand: AsyncParsableCommand {
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
         let world = BuildPlan.World(
-            environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make)
+            environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make,
+            remoteDockerfile: try await RemoteDockerfile(options.file)?.download())
         let plan = try BuildPlan(options, world)
         if let missing = MissingDockerfile(plan.request) { throw missing }
         if isatty(STDOUT_FILENO) == 1, plan.request.exporters.contains(where: { $0.target == .standardOutput }) {

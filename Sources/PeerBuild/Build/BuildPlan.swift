@@ -11,6 +11,8 @@ struct BuildPlan {
         var standardInput: () throws -> [UInt8]
         /// An empty directory of ours that lasts as long as the build.
         var temporaryDirectory: () throws -> String
+        /// The downloaded Dockerfile, if `-f` is an HTTP or HTTPS URL.
+        var remoteDockerfile: [UInt8]?
     }
 
     static let defaultDockerfile = "Dockerfile"
@@ -91,7 +93,10 @@ struct BuildPlan {
         switch options.file.flatMap({ $0.isEmpty ? nil : $0 }) {
         case "-"?: try addDockerfile(try world.standardInput(), world)
         case let file? where Self.isURL(file):
-            throw BuildPlanError(usage: "-f \(file): URLs are not supported; pipe the file into `peerbuild build -f -`")
+            guard let bytes = world.remoteDockerfile else {
+                throw BuildPlanError(usage: "-f \(file): must be a path, -, or an HTTP or HTTPS URL")
+            }
+            try addDockerfile(bytes, world)
         case let file? where isRemote && !file.hasPrefix("/"): request.attributes["filename"] = file
         case let file?: try addDockerfile(at: file)
         case nil where !isRemote: request.directories["dockerfile"] = options.context
@@ -120,7 +125,12 @@ struct BuildPlan {
             let id = BuildRun.randomID()
             request.uploads["/" + id] = bytes
             request.attributes["context"] = "http://buildkit-session/" + id
-            request.attributes["filename"] = options.file ?? Self.defaultDockerfile
+            if let dockerfile = world.remoteDockerfile {
+                try addDockerfile(dockerfile, world)
+                request.attributes["dockerfilekey"] = "dockerfile"
+            } else {
+                request.attributes["filename"] = options.file ?? Self.defaultDockerfile
+            }
             return
         }
         try addDockerfile(bytes, world)
