@@ -9,7 +9,7 @@ import SwiftProtobuf
 import Testing
 
 @testable import Coordinator
-@testable import Images
+@testable import ImageSource
 @testable import Daemon
 
 /// What one build pulled is no present for the next: its registry decides who may have it.

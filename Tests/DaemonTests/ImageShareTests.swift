@@ -9,7 +9,7 @@ import Testing
 
 @testable import Execution
 @testable import Coordinator
-@testable import Images
+@testable import ImageSource
 @testable import Daemon
 
 @Suite(.serialized) struct `An image that all nodes want at once` {

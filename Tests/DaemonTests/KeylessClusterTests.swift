@@ -1,7 +1,7 @@
 import ClusterModel
 import ContentStore
 import Foundation
-import Images
+import ImageSource
 import Logging
 import OCI
 import Interfaces

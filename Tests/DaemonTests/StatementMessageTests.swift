@@ -1,5 +1,5 @@
 import Foundation
-import Images
+import Exporters
 import OCI
 import Cluster
 import Interfaces

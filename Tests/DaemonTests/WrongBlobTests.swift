@@ -3,7 +3,7 @@ import ContentStore
 import Foundation
 import Gossip
 import HTTP
-import Images
+import ImageSource
 import Logging
 import OCI
 import Interfaces

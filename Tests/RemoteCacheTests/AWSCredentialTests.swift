@@ -1,6 +1,6 @@
 import Foundation
 import HTTP
-import Images
+import Exporters
 import RegistryFixtures
 import Testing
 

@@ -1,5 +1,5 @@
 import RemoteCache
-import Images
+import ContentStore
 import OCI
 import Interfaces
 import Testing

@@ -1,5 +1,5 @@
 import Foundation
-import Images
+import ImageSource
 import OCI
 import Interfaces
 import Synchronization

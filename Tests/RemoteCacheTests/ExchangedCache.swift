@@ -1,6 +1,6 @@
 import RemoteCache
 import Foundation
-import Images
+import ImageSource
 import OCI
 import Registry
 import Synchronization

@@ -1,6 +1,6 @@
 internal import Foundation
 internal import HTTP
-internal import Images
+internal import Exporters
 
 /// The keys that sign the requests of one S3 cache: those of the client's request, or else the node's own.
 ///

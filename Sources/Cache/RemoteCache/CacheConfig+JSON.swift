@@ -1,5 +1,5 @@
 internal import Foundation
-internal import Images
+internal import Exporters
 package import OCI
 
 extension CacheConfig {

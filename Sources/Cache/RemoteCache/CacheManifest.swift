@@ -1,5 +1,6 @@
 internal import Foundation
-internal import Images
+internal import ContentStore
+internal import ImageSource
 internal import OCI
 
 /// The document beside a cache's blobs: an image manifest whose config is the cache's, or an index that lists blobs.

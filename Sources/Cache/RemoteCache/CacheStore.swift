@@ -1,4 +1,4 @@
-package import Images
+package import ImageSource
 package import OCI
 package import Registry
 

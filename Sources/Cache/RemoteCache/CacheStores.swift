@@ -1,5 +1,5 @@
 internal import HTTP
-internal import Images
+internal import ImageSource
 internal import OCI
 package import Interfaces
 package import Registry

@@ -1,5 +1,6 @@
 internal import Foundation
-package import Images
+package import ContentStore
+package import Exporters
 package import OCI
 package import Interfaces
 

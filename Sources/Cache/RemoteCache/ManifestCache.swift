@@ -1,5 +1,5 @@
 internal import Foundation
-internal import Images
+internal import ImageSource
 package import OCI
 
 /// A cache behind a manifest, in a registry or in a directory of the client's; also the inline caches of an image.

@@ -1,6 +1,7 @@
 internal import Foundation
 internal import HTTP
-internal import Images
+internal import Exporters
+internal import ImageSource
 internal import OCI
 internal import Registry
 

@@ -1,4 +1,4 @@
-internal import Images
+internal import ImageSource
 internal import LLB
 internal import OCI
 internal import Interfaces
@@ -6,7 +6,7 @@ internal import Solver
 
 /// Brings single blobs here: `docker-image+blob://REPOSITORY@DIGEST`, `oci-layout+blob://STORE@DIGEST`.
 struct BlobReception: Sendable {
-    let images: ImageSource
+    let images: RegistryImageSource
     let layouts: OCILayoutSource
 
     /// Receives the blob from a registry, or from the client's layout `store`, into the content store.

@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import ContentStore
 internal import Execution
 internal import Foundation
-internal import Images
+internal import Exporters
 internal import LLB
 internal import Logging
 internal import OCI

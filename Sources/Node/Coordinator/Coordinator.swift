@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import ContentStore
 package import Execution
-package import Images
+package import ImageSource
 package import Logging
 package import OCI
 package import Cluster

@@ -2,7 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import Execution
 internal import Gossip
-internal import Images
+internal import ImageSource
 internal import LLB
 internal import DashboardModel
 internal import Logging

@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import Execution
-internal import Images
+internal import Exporters
 internal import Logging
 internal import Cluster
 internal import Interfaces

@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import Execution
-internal import Images
+internal import Exporters
 internal import LLB
 internal import Logging
 internal import OCI

@@ -1,5 +1,5 @@
 internal import CacheMap
-internal import Images
+internal import ImageSource
 internal import LLB
 internal import OCI
 internal import Interfaces

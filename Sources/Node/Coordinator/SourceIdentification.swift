@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import Execution
 internal import Foundation
 internal import GitSource
-internal import Images
+internal import ImageSource
 internal import LLB
 internal import OCI
 internal import Cluster
@@ -22,7 +22,7 @@ struct SourceIdentification: Sendable {
         var result: VertexResult?
     }
 
-    let images: ImageSource
+    let images: RegistryImageSource
     let layouts: OCILayoutSource
     let downloads: HTTPSource
     let repositories: GitSource

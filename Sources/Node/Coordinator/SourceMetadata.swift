@@ -1,12 +1,12 @@
 internal import GitSource
-internal import Images
+internal import ImageSource
 internal import LLB
 internal import OCI
 internal import Interfaces
 
 /// What frontends and clients ask of sources without building them: digest and config of an image, commit of a ref.
 struct SourceMetadata: Sendable {
-    let images: ImageSource
+    let images: RegistryImageSource
     let layouts: OCILayoutSource
     let downloads: HTTPSource
     let repositories: GitSource

@@ -3,7 +3,7 @@ internal import ContentStore
 internal import Execution
 internal import GitSource
 internal import Coordinator
-internal import Images
+internal import ImageSource
 internal import OCI
 internal import Cluster
 package import Interfaces

@@ -7,7 +7,7 @@ internal import Files
 internal import GitSource
 internal import Gossip
 internal import Coordinator
-internal import Images
+internal import ImageSource
 internal import OCI
 internal import Cluster
 package import Interfaces

@@ -7,7 +7,7 @@ internal import Gossip
 internal import Cluster
 package import History
 package import Coordinator
-internal import Images
+internal import ImageSource
 internal import Dashboard
 package import Logging
 internal import OCI

@@ -1,6 +1,6 @@
 internal import RemoteCache
 package import ClusterModel
-internal import Images
+internal import Exporters
 package import OCI
 internal import Cluster
 package import Interfaces

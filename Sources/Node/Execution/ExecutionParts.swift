@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import ContentStore
 package import GarbageCollection
 package import GitSource
-package import Images
+package import ImageSource
 package import Logging
 package import Cluster
 package import Interfaces
@@ -62,7 +62,7 @@ package struct ExecutionParts: Sendable {
     package let leases: LeaseRenewal
     package let fetcher: LayerFetcher
     package let loader: ImageLoader
-    package let images: ImageSource
+    package let images: RegistryImageSource
     package let repositories: GitSource
     package let sharing: ImageShare
     package let pushes: ImagePushService
@@ -102,7 +102,7 @@ package struct ExecutionParts: Sendable {
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
             standing: fetcher.standing, givesLogins: settings.givesLogins, logger: logger)
-        images = ImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
+        images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
             lender: { try await ForwardedAgent.lend($0, of: $1, $2) })

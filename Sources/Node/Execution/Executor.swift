@@ -2,7 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import Foundation
 internal import GitSource
-package import Images
+package import ImageSource
 internal import LLB
 internal import Logging
 internal import OCI
@@ -20,7 +20,7 @@ package import Worker
 package struct Executor: Sendable {
     package let steps: ContainerExecutor
     let files: FileOperations
-    package let images: ImageSource
+    package let images: RegistryImageSource
     let repositories: GitSource
     let records: RecordIndex
     let claims: Claims

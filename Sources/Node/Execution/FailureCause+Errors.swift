@@ -2,7 +2,8 @@ package import ClusterModel
 internal import ContentStore
 internal import Files
 internal import Glibc
-internal import Images
+internal import Exporters
+internal import ImageSource
 internal import Interfaces
 internal import Registry
 internal import Snapshots

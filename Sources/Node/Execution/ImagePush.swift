@@ -1,5 +1,6 @@
 internal import ClusterModel
-package import Images
+package import Exporters
+package import ImageSource
 package import OCI
 internal import Cluster
 package import Interfaces

@@ -1,6 +1,6 @@
 package import ClusterModel
 internal import Foundation
-internal import Images
+internal import Exporters
 internal import OCI
 internal import Cluster
 package import Interfaces

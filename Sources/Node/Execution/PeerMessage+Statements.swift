@@ -1,5 +1,5 @@
 internal import Foundation
-internal import Images
+internal import Exporters
 internal import OCI
 internal import Cluster
 internal import Interfaces

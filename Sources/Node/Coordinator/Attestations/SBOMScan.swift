@@ -1,6 +1,6 @@
 internal import DockerfileFrontend
 internal import Foundation
-internal import Images
+internal import Exporters
 internal import LLB
 internal import OCI
 internal import Interfaces

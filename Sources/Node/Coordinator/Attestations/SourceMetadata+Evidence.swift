@@ -1,4 +1,4 @@
-internal import Images
+internal import ImageSource
 internal import LLB
 internal import OCI
 internal import Interfaces

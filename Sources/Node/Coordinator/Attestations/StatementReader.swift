@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import ContentStore
-internal import Images
+internal import Exporters
 internal import OCI
 internal import Interfaces
 internal import Snapshots

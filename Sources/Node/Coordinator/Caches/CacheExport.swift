@@ -1,7 +1,7 @@
 internal import RemoteCache
 internal import ClusterModel
 internal import Execution
-internal import Images
+internal import ContentStore
 internal import LLB
 internal import OCI
 internal import Cluster

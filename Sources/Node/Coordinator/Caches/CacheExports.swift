@@ -1,5 +1,5 @@
 internal import Execution
-internal import Images
+internal import Exporters
 internal import OCI
 internal import Interfaces
 

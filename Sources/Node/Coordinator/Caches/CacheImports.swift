@@ -2,7 +2,7 @@ internal import RemoteCache
 internal import CacheMap
 internal import ClusterModel
 internal import Execution
-internal import Images
+internal import ImageSource
 internal import OCI
 internal import Cluster
 internal import Interfaces

@@ -1,6 +1,6 @@
 internal import RemoteCache
 internal import Execution
-internal import Images
+internal import ContentStore
 internal import OCI
 internal import Cluster
 internal import Interfaces

@@ -2,7 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import DockerfileFrontend
 internal import Execution
-internal import Images
+internal import Exporters
 internal import LLB
 internal import OCI
 internal import Interfaces

@@ -1,6 +1,6 @@
 internal import ClusterModel
 internal import ContentStore
-internal import Images
+internal import ImageSource
 internal import Logging
 internal import OCI
 internal import Cluster

@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import ContentStore
 internal import Gossip
-package import Images
+package import ImageSource
 internal import Logging
 package import OCI
 internal import Cluster

@@ -1,0 +1,86 @@
+internal import ContentStore
+internal import CZstd
+
+/// Compresses a byte stream in pieces; equal bytes in give equal bytes out, on every node.
+///
+/// Neither gzip headers nor zstd frames carry a name or a time. The result depends
+/// on the library's version only.
+struct StreamCompressor: ~Copyable {
+    private static let outBytes = 128 << 10
+
+    private enum State {
+        case none
+        case gzip(GzipWriter)
+        case zstd(OpaquePointer)
+    }
+
+    private let state: State
+    private var buffer: [UInt8]
+
+    init(_ compression: LayerCompression) throws(ExportError) {
+        buffer = []
+        state = try Self.open(compression)
+        buffer = [UInt8](repeating: 0, count: Self.outBytes)
+    }
+
+    deinit {
+        if case .zstd(let context) = state { ZSTD_freeCCtx(context) }
+    }
+
+    /// Adds bytes; `output` gets whatever is ready.
+    mutating func write(
+        _ bytes: UnsafeRawBufferPointer, _ output: (UnsafeRawBufferPointer) throws -> Void
+    ) throws {
+        guard !bytes.isEmpty else { return }
+        try run(bytes, finishing: false, output)
+    }
+
+    /// Ends the stream.
+    mutating func finish(_ output: (UnsafeRawBufferPointer) throws -> Void) throws {
+        try run(UnsafeRawBufferPointer(start: nil, count: 0), finishing: true, output)
+    }
+
+    private static func open(_ compression: LayerCompression) throws(ExportError) -> State {
+        switch compression.algorithm {
+        case .uncompressed: return .none
+        case .gzip: return .gzip(GzipWriter(level: compression.level))
+        case .estargz: throw .compression("estargz needs the members of the archive, not only its bytes")
+        case .zstd:
+            guard let context = ZSTD_createCCtx() else { throw .compression("no memory for zstd") }
+            ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, CInt(compression.level))
+            return .zstd(context)
+        }
+    }
+
+    private mutating func run(
+        _ input: UnsafeRawBufferPointer, finishing: Bool, _ output: (UnsafeRawBufferPointer) throws -> Void
+    ) throws {
+        switch state {
+        case .none:
+            if !input.isEmpty { try output(input) }
+        case .gzip(let writer):
+            if finishing { try writer.finish(output) } else { try writer.write(input, output) }
+        case .zstd(let context): try compressAll(context, input, finishing: finishing, output)
+        }
+    }
+
+    private mutating func compressAll(
+        _ context: OpaquePointer, _ input: UnsafeRawBufferPointer, finishing: Bool,
+        _ output: (UnsafeRawBufferPointer) throws -> Void
+    ) throws {
+        var source = ZSTD_inBuffer(src: input.baseAddress, size: input.count, pos: 0)
+        try buffer.withUnsafeMutableBytes { out in
+            while true {
+                var target = ZSTD_outBuffer(dst: out.baseAddress, size: out.count, pos: 0)
+                let left = ZSTD_compressStream2(context, &target, &source, finishing ? ZSTD_e_end : ZSTD_e_continue)
+                guard ZSTD_isError(left) == 0 else {
+                    throw ExportError.compression(String(cString: ZSTD_getErrorName(left)))
+                }
+                if target.pos > 0 {
+                    try output(UnsafeRawBufferPointer(rebasing: UnsafeRawBufferPointer(out)[..<target.pos]))
+                }
+                if finishing ? left == 0 : source.pos == source.size { return }
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+package import ClusterModel
+internal import ContentStore
+internal import Foundation
+package import OCI
+package import Interfaces
+package import Registry
+internal import Telemetry
+
+/// Images of registries (`docker-image://`): what a reference is, and its tree.
+package final class RegistryImageSource: Sendable {
+    private let registry: RegistryClient
+    let loader: ImageLoader
+    private let resolutions: ResolutionCache
+
+    private let sharing: (any ImageSharing)?
+
+    /// With `sharing` blobs come by way of the cluster.
+    package init(
+        registry: RegistryClient, loader: ImageLoader, resolutions: ResolutionCache = ResolutionCache(),
+        sharing: (any ImageSharing)? = nil
+    ) {
+        self.registry = registry
+        self.loader = loader
+        self.resolutions = resolutions
+        self.sharing = sharing
+    }
+
+    /// Turns a reference into digests and the config for `platform`.
+    ///
+    /// No layer is pulled. The registry is asked once a session, with the session's own login.
+    ///
+    /// - Throws: `ImageError.unresolved` with the registry's reason.
+    package func resolve(
+        _ reference: Reference, platform: Platform, mode: ImageResolveMode = .standard,
+        credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+    ) async throws -> ResolvedImage {
+        let span = Span.begin("resolving \(reference)")
+        defer { span?.end() }
+        return try await Self.explaining(reference) {
+            let access = access(reference, credentials, progress)
+            let (root, warning) = try await root(mode, access)
+            let loaded = try await loader.load(root, for: platform, from: access.provider)
+            var image = ResolvedImage(
+                digest: root.digest, platformManifestDigest: loaded.manifestDigest, mediaType: root.mediaType,
+                config: loaded.config)
+            image.warning = warning
+            return image
+        }
+    }
+
+    /// The digest of what a reference names, after the registry has said that the session may have it.
+    package func digest(
+        of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
+        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+    ) async throws -> Digest {
+        try await Self.explaining(reference) {
+            try await root(mode, access(reference, credentials, progress)).0.digest
+        }
+    }
+
+    /// Whether `credentials` have a login for the reference's registry or one of its mirrors.
+    ///
+    /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
+    package func hasLogin(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
+        if await resolutions.isPrivate(reference) { return true }
+        return try await !access(reference, credentials) { _, _, _, _, _ in }.logins().isEmpty
+    }
+
+    /// Brings one blob of a repository, as the session may have it, into the content store.
+    ///
+    /// A blob that the registry gave before is only asked about.
+    package func receive(
+        _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
+        progress: @escaping OperationContext.Progress
+    ) async throws {
+        try await Self.explaining(reference) {
+            let access = access(reference, credentials, progress)
+            let found = try await access.repository.blob(blob)
+            let host = reference.host
+            if try await loader.content.hasIntact(blob), await resolutions.hasGiven(host, blob) { return }
+            try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
+            await resolutions.setGiven(host, blob)
+        }
+    }
+
+    static func explaining<Value>(
+        _ reference: Reference, _ body: () async throws -> Value
+    ) async throws -> Value {
+        do {
+            return try await body()
+        } catch let error as RegistryError {
+            throw ImageError.unresolved(reference.description, error.reason)
+        } catch let error as ImageError {
+            throw ImageError.unresolved(reference.description, error.description)
+        }
+    }
+
+    /// The tree of the image for `platform`: pulls and unpacks what is not here.
+    ///
+    /// With `isAdmitted` the build's home node has asked the registry already, and a reference with a digest is taken
+    /// from wherever it is. `blobFetcher` is asked for each blob before the registry, so that peers can supply it.
+    package func fetch(
+        _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
+        credentials: any CredentialSource, isAdmitted: Bool = false, blobFetcher: BlobFetcher? = nil,
+        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+    ) async throws -> LayerChain {
+        let access = access(reference, credentials, progress)
+        let id = "resolve \(reference)"
+        progress(id, "", 0, 0, false)
+        let root: Descriptor
+        var warning: String?
+        if isAdmitted, let digest = reference.digest {
+            root = try await document(digest, access)
+        } else {
+            (root, warning) = try await self.root(.standard, access)
+        }
+        if let warning { progress("warning: " + warning, "", 0, 0, true) }
+        try attributes.check(root.digest, of: reference.description)
+        let loaded = try await loader.load(root, for: platform, from: access.provider)
+        progress(id, "", 0, 0, true)
+        var fetcher = blobFetcher
+        if let sharing {
+            fetcher = {
+                try await sharing.bring($0, from: access.source)
+                return true
+            }
+        }
+        return try await loader.layers(
+            of: loaded, limit: attributes.layerLimit, from: access.provider, blobFetcher: fetcher, progress: progress)
+    }
+
+    /// A repository and its blobs, as the owner of `credentials` may use them.
+    struct Access: Sendable {
+        var repository: Repository
+        var provider: any BlobProvider
+        var source: SharedSource
+        var credentials: NotedCredentials
+
+        var reference: Reference { repository.reference }
+
+        /// Marks of the logins that the session has for the registry and its mirrors.
+        func logins() async throws -> Set<CredentialsHash> {
+            let all = NotedCredentials(credentials)
+            for host in repository.hosts { _ = try await all.login(forHost: host) }
+            return all.marks
+        }
+    }
+
+    func access(
+        _ reference: Reference, _ credentials: any CredentialSource, _ progress: @escaping OperationContext.Progress
+    ) -> Access {
+        let credentials = NotedCredentials(credentials)
+        let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
+            progress(text, "waiting", 0, 0, isOver)
+        }
+        let blobs = RegistryBlobs(repository)
+        let source = SharedSource(
+            reference: reference, provider: blobs, credentials: credentials, progress: progress)
+        guard let sharing else {
+            return Access(repository: repository, provider: blobs, source: source, credentials: credentials)
+        }
+        let shared = SharedBlobs(base: blobs, source: source, sharing: sharing, loader: loader)
+        return Access(repository: repository, provider: shared, source: source, credentials: credentials)
+    }
+
+    /// What the reference names, and a warning when that is not the registry's present word.
+    func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
+        let (reference, session) = (access.reference, access.credentials.session)
+        if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
+        if mode == .local, let known = await resolutions.known(reference, to: try await access.logins()),
+            loader.content.contains(known.digest)
+        {
+            return (known, nil)
+        }
+        do {
+            let root = try await access.repository.resolve()
+            try await receive(root.digest, access)
+            await resolutions.set(reference, root, session: session, logins: access.credentials.marks)
+            return (root, nil)
+        } catch let error as RegistryError where error.isPassing && mode != .pull {
+            return try await recent(access, instead: error)
+        }
+    }
+
+    /// Docker Hub's word is enough: it is nobody's own registry, and it counts manifests that are read, not those that are
+    /// asked about, against its limits.
+    private static let hub = "docker.io"
+
+    /// Takes the manifest from the registry itself, once a host: who only says that he has it may be after our copy.
+    private func receive(_ manifest: Digest, _ access: Access) async throws {
+        let host = access.reference.host
+        guard host != Self.hub, await !resolutions.hasGiven(host, manifest) else { return }
+        let bytes = try await access.repository.manifest(manifest).bytes
+        try loader.content.put(bytes, expected: manifest)
+        await resolutions.setGiven(host, manifest)
+    }
+
+    /// What the reference was lately for these logins, as the registry does not answer; its error when nobody knows.
+    private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
+        let reference = access.reference
+        let logins = try await access.logins()
+        var known = await resolutions.recent(reference, to: logins)
+        if known == nil { known = await sharing?.peersResolution(of: reference, to: logins) }
+        guard let known else { throw error }
+        // A digest is what it was.
+        guard reference.digest == nil else { return (known.descriptor, nil) }
+        let minutes = known.age.components.seconds / 60
+        let warning =
+            "\(reference.familiar): \(error.reason); using \(known.descriptor.digest), "
+            + "to which \(known.node) resolved it \(minutes) min ago"
+        return (known.descriptor, warning)
+    }
+
+    /// The manifest or index with that digest, from here, from a peer, or from the registry.
+    private func document(_ digest: Digest, _ access: Access) async throws -> Descriptor {
+        if try await !loader.content.hasIntact(digest) {
+            // Whatever document it is, its digest is enough to have it.
+            let unknown = Descriptor(
+                mediaType: MediaType.ociIndex, digest: digest, size: Int64(ImageLoader.documentBytesMax))
+            let bytes = try await access.provider.document(unknown, bytesMax: ImageLoader.documentBytesMax)
+            try loader.content.put(bytes, expected: digest)
+        }
+        let bytes = try loader.content.read(digest, maximum: Int64(ImageLoader.documentBytesMax))
+        return Descriptor(mediaType: Self.mediaType(of: bytes), digest: digest, size: Int64(bytes.count))
+    }
+
+    private static func mediaType(of manifest: [UInt8]) -> String {
+        struct Typed: Decodable { var mediaType: String? }
+        let decoded = try? JSONDecoder().decode(Typed.self, from: Data(manifest))
+        return decoded?.mediaType ?? MediaType.ociManifest
+    }
+}

@@ -1,0 +1,261 @@
+import Foundation
+import OCI
+import Testing
+
+import ContentStore
+@testable import Exporters
+
+/// The documents of an image: config, annotations, archive headers.
+@Suite struct ExporterDocumentTests {
+    private static let platform = Platform(os: "linux", architecture: "amd64")
+
+    private static func patch(_ layers: Int, base: Int = 0, epoch: String? = nil) -> ConfigPatch {
+        ConfigPatch(
+            platform: platform,
+            layers: (0..<layers).map {
+                ConfigPatch.Layer(diffID: Digest.of([UInt8($0)]), created: "2024-01-0\($0 + 1)T00:00:00Z")
+            }, baseLayerCount: base, epoch: epoch, inlineCache: nil)
+    }
+
+    private static func history(_ bytes: [UInt8]) throws -> [ImageConfig.History] {
+        try JSONDecoder().decode(ImageConfig.self, from: Data(bytes)).history ?? []
+    }
+
+    @Test func `unknown members of a config stay, sorted and compact, numbers as they were written`() throws {
+        let config =
+            #"{ "os":"linux", "zz": [1, 2.50, {"b":1 ,"a":"<x>"}], "architecture" : "amd64", "config":{"Cmd":["a b"]}}"#
+        let patched = try Self.patch(1).apply(to: Array(config.utf8))
+        #expect(
+            String(decoding: patched.bytes, as: UTF8.self)
+                == #"{"architecture":"amd64","config":{"Cmd":["a b"]},"created":"2024-01-01T00:00:00Z","#
+                + #""history":[{"created":"2024-01-01T00:00:00Z","comment":"buildkit.exporter.image.v0"}],"os":"linux","#
+                + #""rootfs":{"type":"layers","diff_ids":["\#(Digest.of([0]))"]},"#
+                + #""zz":[1,2.50,{"b":1,"a":"\u003cx\u003e"}]}"#)
+    }
+
+    @Test func `an inline cache is text in text`() throws {
+        var patch = Self.patch(0)
+        patch.inlineCache = Array("[{}]".utf8)
+        let config = try patch.apply(to: nil).bytes
+        #expect(String(decoding: config, as: UTF8.self).contains(#""moby.buildkit.cache.v0":"W3t9XQ==""#))
+    }
+
+    @Test func `entries for layers get the layers' times and the others the next one's`() throws {
+        let config =
+            #"{"os":"linux","architecture":"amd64","history":[{"created_by":"ENV","empty_layer":true},{"created_by":"COPY"},{"created_by":"RUN"},{"created_by":"CMD","empty_layer":true}]}"#
+        let patched = try Self.patch(2).apply(to: Array(config.utf8))
+        let times = try Self.history(patched.bytes).map(\.created)
+        #expect(
+            times == [
+                "2024-01-01T00:00:00Z", "2024-01-01T00:00:00Z", "2024-01-02T00:00:00Z", "2024-01-02T00:00:00Z",
+            ])
+        #expect(patched.created == "2024-01-02T00:00:00Z")
+    }
+
+    @Test func `instructions without a layer are marked, but none of the base image`() throws {
+        let config =
+            #"{"os":"linux","architecture":"amd64","history":[{"created_by":"base"},{"created_by":"RUN true"},{"created_by":"COPY"}]}"#
+        let history = try Self.history(Self.patch(2, base: 1).apply(to: Array(config.utf8)).bytes)
+        #expect(history.map { $0.emptyLayer == true } == [false, true, false])
+    }
+
+    @Test func `layers without an entry get one`() throws {
+        let history = try Self.history(
+            Self.patch(3).apply(
+                to: Array(#"{"os":"linux","architecture":"amd64","history":[{"created_by":"x"}]}"#.utf8)
+            ).bytes)
+        #expect(history.filter { $0.emptyLayer != true }.count == 3)
+    }
+
+    @Test func `an epoch leaves the times of the base image, as they are in its own config`() throws {
+        let base = #"{"created":"2031-01-01T00:00:00Z","created_by":"base"}"#
+        let config =
+            #"{"os":"linux","architecture":"amd64","created":"2032-01-01T01:00:00+02:00","history":[\#(base),{"created_by":"RUN"},"#
+            + #"{"created":"2009-12-31T23:59:59.5Z","created_by":"old"}]}"#
+        var patch = Self.patch(3, base: 1, epoch: "2010-01-01T00:00:00Z")
+        patch.baseHistory = [ImageConfig.History(created: "2031-01-01T00:00:00Z", createdBy: "base")]
+        let patched = try patch.apply(to: Array(config.utf8))
+        #expect(
+            try Self.history(patched.bytes).map(\.created)
+                == ["2031-01-01T00:00:00Z", "2010-01-01T00:00:00Z", "2009-12-31T23:59:59.5Z"])
+        #expect(patched.created == "2010-01-01T00:00:00Z")
+    }
+
+    @Test(
+        arguments: [
+            ("null", "invalid null image config for export"),
+            (#"{"architecture":"amd64"}"#, "invalid image config for export: missing os"),
+            (#"{"os":"linux"}"#, "invalid image config for export: missing architecture"),
+        ])
+    func `a config that fits no platform is refused`(config: String, reason: String) {
+        #expect { try Self.patch(0).apply(to: Array(config.utf8)) } throws: { "\($0)" == reason }
+    }
+
+    @Test func `an epoch is the latest time of a config`() throws {
+        let config =
+            #"{"os":"linux","architecture":"amd64","history":[{"created":"2001-01-01T00:00:00Z","created_by":"a"},{"created_by":"b"}]}"#
+        let patched = try Self.patch(2, epoch: "2010-01-01T00:00:00Z").apply(to: Array(config.utf8))
+        #expect(try Self.history(patched.bytes).map(\.created) == ["2001-01-01T00:00:00Z", "2010-01-01T00:00:00Z"])
+        #expect(patched.created == "2010-01-01T00:00:00Z")
+    }
+
+    @Test func `a result without config gets a minimal one`() throws {
+        let patched = try Self.patch(1).apply(to: nil)
+        let config = try JSONDecoder().decode(ImageConfig.self, from: Data(patched.bytes))
+        #expect(config.platform == Self.platform)
+        #expect(config.config.workingDir == "/")
+        #expect(config.rootfs.diffIDs == [Digest.of([0])])
+    }
+
+    @Test(arguments: ["", "[]", "{", #"{"a":}"#, #"{"a" 1}"#, #"{"a":1}x"#, String(repeating: "[", count: 10_000)])
+    func `what is no JSON object is refused`(text: String) {
+        #expect(throws: ExportError.self) { try Self.patch(0).apply(to: Array(text.utf8)) }
+    }
+
+    @Test(
+        arguments: [
+            (0, 0, "1970-01-01T00:00:00Z"), (951_782_400, 0, "2000-02-29T00:00:00Z"),
+            (1_700_000_000, 120_000_000, "2023-11-14T22:13:20.12Z"), (-1, 0, "1969-12-31T23:59:59Z"),
+            (253_402_300_799, 1, "9999-12-31T23:59:59.000000001Z"),
+            (.min, 0, "0001-01-01T00:00:00Z"), (.max, 0, "9999-12-31T23:59:59Z"),
+        ] as [(Int64, UInt32, String)])
+    func `times are RFC 3339 in UTC`(seconds: Int64, nanoseconds: UInt32, expected: String) {
+        #expect(Timestamp.text(seconds: seconds, nanoseconds: nanoseconds) == expected)
+    }
+
+    @Test(
+        arguments: [
+            ("2023-11-14T22:13:20.12Z", 1_700_000_000, 120_000_000), ("2000-02-29T01:30:00+01:30", 951_782_400, 0),
+            ("1969-12-31T19:59:59-04:00", -1, 0), ("0001-01-01T00:00:00Z", -62_135_596_800, 0),
+        ] as [(String, Int64, Int64)])
+    func `times are read back in any zone`(text: String, seconds: Int64, nanoseconds: Int64) throws {
+        let time = try #require(Timestamp.parse(text))
+        #expect(time.seconds == seconds && time.nanoseconds == nanoseconds)
+        #expect(Timestamp.parse(String(text.dropLast())) == nil)
+    }
+
+    @Test func `the platforms of a result keep their order and the version of their system`() throws {
+        func platforms(_ text: String) throws -> ResultPlatforms {
+            try ResultPlatforms(["refs.platforms": Array(text.utf8)])
+        }
+        let listed = try platforms(
+            #"{"Platforms":[{"ID":"windows/amd64","Platform":{"os":"windows","architecture":"amd64","os.version":"10.0"}},"#
+                + #"{"ID":"x","Platform":{"os":"linux","architecture":"arm64","variant":"v8"}}]}"#)
+        #expect(listed.entries.map(\.id) == ["windows/amd64", "x"])
+        #expect(listed.entries.map(\.platform.osVersion) == ["10.0", nil])
+        #expect(listed.mismatch(requested: "linux/arm64,windows/amd64", isMultiPlatform: true) == nil)
+        #expect(listed.mismatch(requested: "linux/arm64", isMultiPlatform: true)?.contains("do not match") == true)
+        for (text, reason) in [
+            ("null", "invalid empty platforms index for exporter"),
+            (#"{"Platforms":[{}]}"#, "invalid empty platform key for exporter"),
+            (#"{"Platforms":[{"ID":"a"}]}"#, "invalid platform value"),
+            (#"{"Platforms":[{"ID":".."}]}"#, "invalid platform key"),
+        ] {
+            #expect { try platforms(text) } throws: { "\($0)".hasPrefix(reason) }
+        }
+        let config = Array(#"{"os":"linux"}"#.utf8)
+        #expect(throws: ExportError.self) { try ResultPlatforms(["containerimage.config": config]) }
+        #expect(try ResultPlatforms([:]).mismatch(requested: nil, isMultiPlatform: false) == nil)
+    }
+
+    @Test func `options that have no effect are named`() {
+        #expect(ExporterOptions.remarks("image", ["name": "a", "annotation.x": "y", "push": ""]).isEmpty)
+        let remarks = ExporterOptions.remarks("local", ["compresion": "zstd", "push": "true", "mode": "delete"])
+        #expect(remarks.count == 2 && remarks[0].contains("compresion") && remarks[1].contains("push"))
+        #expect(ExporterOptions.remarks("tar", ["annotation.x": "y"]).count == 1)
+        #expect(ExporterOptions.remarks("tar", ["annotation.x": "y"], besideImage: true).isEmpty)
+        #expect(ExporterOptions.remarks("oci", ["rewrite-timestamp": "true"]).count == 1)
+        let epoch = ["source.date.epoch": Array("1".utf8)]
+        #expect(ExporterOptions.remarks("oci", ["rewrite-timestamp": "true"], metadata: epoch).isEmpty)
+    }
+
+    @Test func `annotations go to their place, those of a platform win`() throws {
+        let input = ExportInput(
+            items: [], metadata: ["annotation.org.x": Array("frontend".utf8), "annotation.keep": Array("1".utf8)],
+            attributes: [
+                "annotation.org.x": "client", "annotation-manifest[linux/amd64].org.x": "amd64",
+                "annotation-index.i": "2",
+                "annotation-index-descriptor.d": "3",
+            ])
+        let annotations = try ImageAnnotations(input)
+        let arm = try #require(Platform("linux/arm64"))
+        #expect(annotations.annotations(.manifest, for: arm) == ["org.x": "client", "keep": "1"])
+        #expect(annotations.annotations(.manifest, for: Self.platform) == ["org.x": "amd64", "keep": "1"])
+        #expect(annotations.annotations(.index) == ["i": "2"])
+        #expect(annotations.annotations(.indexDescriptor) == ["d": "3"])
+        #expect(throws: ExportError.self) {
+            try ImageAnnotations(ExportInput(items: [], attributes: ["annotation-nowhere.x": "1"]))
+        }
+    }
+
+    @Test(arguments: ["gzip", "zstd", "uncompressed"])
+    func `compression is lossless and deterministic`(name: String) throws {
+        let compression = try LayerCompression(attributes: ["compression": name])
+        let input = (0..<700_000).map { UInt8(truncatingIfNeeded: $0 &* $0 >> 5) }
+        func pack(pieces: Int) throws -> [UInt8] {
+            var out: [UInt8] = []
+            var compressor = try StreamCompressor(compression)
+            for start in stride(from: 0, to: input.count, by: pieces) {
+                try input[start..<min(start + pieces, input.count)].withUnsafeBytes { piece in
+                    try compressor.write(piece) { out += $0 }
+                }
+            }
+            try compressor.finish { out += $0 }
+            return out
+        }
+        let packed = try pack(pieces: 65_536)
+        #expect(try pack(pieces: 65_536) == packed)
+        let file = FileManager.default.temporaryDirectory.path + "/peerbuild-pack-" + UUID().uuidString
+        defer { try? FileManager.default.removeItem(atPath: file) }
+        try Data(packed).write(to: URL(fileURLWithPath: file))
+        let tool = ["gzip": ["gzip", "-dc"], "zstd": ["zstd", "-dc"], "uncompressed": ["cat"]][name] ?? []
+        let process = Process()
+        process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
+        process.arguments = tool + [file]
+        let pipe = Foundation.Pipe()
+        process.standardOutput = pipe
+        try process.run()
+        let unpacked = pipe.fileHandleForReading.readDataToEndOfFile()
+        process.waitUntilExit()
+        #expect([UInt8](unpacked) == input)
+    }
+
+    /// zlib's decoder with a gzip frame, as Python's `zlib.decompress`, reads one member only, and checks sum and length.
+    @Test(arguments: [0, 1, 6, 9], [0, 1 << 20, 9 << 20 + 1])
+    func `sections that are compressed at once make one gzip member, however the input is cut`(
+        level: Int, count: Int
+    ) throws {
+        // Real code and text, so that sections end at any bit.
+        let program = try FileHandle(forReadingFrom: URL(fileURLWithPath: "/proc/self/exe"))
+        defer { try? program.close() }
+        let input = [UInt8](try program.read(upToCount: level == 9 ? min(count, 2 << 20) : count) ?? Data())
+        func pack(pieces: Int) throws -> [UInt8] {
+            var out: [UInt8] = []
+            var compressor = try StreamCompressor(LayerCompression(.gzip, level: level))
+            for start in stride(from: 0, to: input.count, by: pieces) {
+                try input[start..<min(start + pieces, input.count)].withUnsafeBytes { piece in
+                    try compressor.write(piece) { out += $0 }
+                }
+            }
+            try compressor.finish { out += $0 }
+            return out
+        }
+        let packed = try pack(pieces: 70_001)
+        #expect(Digest.of(try pack(pieces: 3 << 20)) == Digest.of(packed))
+        let file = FileManager.default.temporaryDirectory.path + "/peerbuild-pack-" + UUID().uuidString
+        defer { try? FileManager.default.removeItem(atPath: file) }
+        try Data(packed).write(to: URL(fileURLWithPath: file))
+        let check =
+            "import sys, zlib, hashlib; plain = zlib.decompress(open(sys.argv[1], 'rb').read(), 31); "
+            + "sys.exit(hashlib.sha256(plain).hexdigest() != sys.argv[2])"
+        let process = try Process.run(
+            URL(fileURLWithPath: "/usr/bin/env"), arguments: ["python3", "-c", check, file, Digest.of(input).hex])
+        process.waitUntilExit()
+        #expect(process.terminationStatus == 0)
+    }
+
+    @Test(arguments: [("compression", "nydus"), ("compression-level", "99"), ("compression-level", "x")])
+    func `a compression that does not exist is refused with what to write`(name: String, value: String) {
+        #expect(throws: ExportError.self) { try LayerCompression(attributes: [name: value]) }
+    }
+}

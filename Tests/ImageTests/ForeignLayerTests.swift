@@ -1,0 +1,59 @@
+import ClusterModel
+import OCI
+import Testing
+
+import ContentStore
+@testable import Exporters
+@testable import ImageSource
+
+/// Layers that registries may not distribute.
+@Suite struct ForeignLayerTests {
+    private static func blob(_ mediaType: String, urls: [String]) -> Descriptor {
+        var blob = Descriptor(mediaType: mediaType, digest: Digest.of("layer".utf8), size: 5)
+        blob.urls = urls
+        return blob
+    }
+
+    @Test(
+        arguments: [
+            (MediaType.dockerForeignLayer, false, MediaType.dockerForeignLayer, MediaType.dockerLayer),
+            (
+                MediaType.dockerForeignLayerGzip, true, MediaType.ociNondistributableLayerGzip,
+                MediaType.ociLayerGzip
+            ),
+        ])
+    func `a foreign layer stays one only if that is asked for`(
+        type: String, usesOCITypes: Bool, foreign: String, plain: String
+    ) async throws {
+        try await ImageFixture.with { node in
+            var blob = Self.blob(type, urls: ["https://vendor.example/layer"])
+            blob.annotations = ForeignLayer.annotations(of: blob)
+            blob.annotations?[BlobOrigin.annotationPrefix + "registry.example"] = "base"
+            blob.urls = nil
+            var layer = LayerDescriptor(id: blob.digest, bytes: 5, diffID: blob.digest, blob: blob)
+            layer.created = 1
+            for keepsForeign in [true, false] {
+                let packer = LayerPacker(
+                    content: node.content, snapshots: node.snapshots, index: node.loader.index,
+                    compression: LayerCompression(.gzip), isForced: false, usesOCITypes: usesOCITypes,
+                    keepsForeign: keepsForeign)
+                let packed = try #require(try await packer.pack(LayerChain([layer]), epoch: nil, base: []).first)
+                #expect(packed.blob.mediaType == (keepsForeign ? foreign : plain))
+                #expect(packed.blob.urls == (keepsForeign ? ["https://vendor.example/layer"] : nil))
+                #expect(packed.blob.annotations == nil)
+                #expect(ForeignLayer.isType(packed.blob.mediaType) == keepsForeign)
+                // Either way the blob can be fetched when it is needed.
+                #expect(packed.origins.map(\.urls) == [["https://vendor.example/layer"]])
+            }
+        }
+    }
+
+    @Test func `only a few web addresses are kept`() {
+        let long = "https://vendor.example/" + String(repeating: "a", count: 4096)
+        var blob = Self.blob(
+            MediaType.dockerForeignLayer, urls: ["file:///etc/passwd", "https://a/b c", long, "http://a/b"])
+        blob.annotations = ForeignLayer.annotations(of: blob)
+        #expect(ForeignLayer.urls(of: blob) == ["http://a/b"])
+        #expect(ForeignLayer.annotations(of: Self.blob(MediaType.dockerLayer, urls: [])).isEmpty)
+    }
+}

@@ -1,0 +1,39 @@
+import ContentStore
+import Foundation
+import Interfaces
+import RegistryFixtures
+import Synchronization
+import Testing
+
+@testable import Exporters
+@testable import ImageSource
+
+/// Servers of downloads that are busy for a moment.
+@Suite struct HTTPRetryTests {
+    @Test(arguments: [
+        LoopbackHTTPServer.Response(503, headers: [("Retry-After", "0")]), .init(500),
+        .init(200, body: Array("broken".utf8), cutAfter: 2),
+    ])
+    func `a download comes with the second answer`(first: LoopbackHTTPServer.Response) async throws {
+        let asked = Mutex(0)
+        let server = try await LoopbackHTTPServer.start { _ in
+            let isFirst = asked.withLock { asked in
+                asked += 1
+                return asked == 1
+            }
+            return isFirst
+                ? first
+                : LoopbackHTTPServer.Response(200, body: Array("data".utf8))
+        }
+        try await ImageFixture.with { node in
+            let source = try HTTPSource(
+                content: node.content, snapshots: node.snapshots, cacheDirectory: node.directory + "/http")
+            defer { source.shutdown() }
+            let file = try await source.resolve(
+                "http://\(server.host)/file", attributes: try HTTPAttributes(attributes: [:]),
+                context: OperationContext())
+            #expect(try node.content.reader(of: file.digest).size == 4)
+        }
+        try await server.stop()
+    }
+}

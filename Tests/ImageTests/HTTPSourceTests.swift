@@ -1,0 +1,237 @@
+import ContentStore
+import Foundation
+import OCI
+import Interfaces
+import RegistryFixtures
+import Snapshots
+import Synchronization
+import Testing
+
+@testable import Exporters
+@testable import ImageSource
+
+@Suite struct HTTPSourceTests {
+    private static func withSource(
+        _ answer: @escaping @Sendable (LoopbackHTTPServer.Request) -> LoopbackHTTPServer.Response,
+        _ body: (LoopbackHTTPServer, ImageFixture, HTTPSource) async throws -> Void
+    ) async throws {
+        let server = try await LoopbackHTTPServer.start(answer)
+        try await ImageFixture.with { node in
+            let source = try HTTPSource(
+                content: node.content, snapshots: node.snapshots, cacheDirectory: node.directory + "/http")
+            do {
+                try await body(server, node, source)
+            } catch {
+                source.shutdown()
+                throw error
+            }
+            source.shutdown()
+        }
+        try await server.stop()
+    }
+
+    private static let file = LoopbackHTTPServer.Response(
+        200, headers: [("ETag", "\"1\""), ("Last-Modified", "Sun, 06 Nov 1994 08:49:37 GMT")], body: Array("data".utf8))
+
+    @Test func `a file is downloaded once, then only validated, and lies in the tree as asked`() async throws {
+        try await Self.withSource { request in
+            request.header("If-None-Match") == "\"1\"" ? LoopbackHTTPServer.Response(304) : Self.file
+        } _: { server, node, source in
+            let attributes = try HTTPAttributes(
+                attributes: [
+                    "http.perm": "0640", "http.uid": "12", "http.gid": "34", "http.checksum": "",
+                ].filter { !$0.value.isEmpty })
+            let url = "http://\(server.host)/dir/file.txt?v=1"
+            let file = try await source.resolve(url, attributes: attributes, context: OperationContext())
+            let first = try await source.tree(of: file)
+            #expect(try await source.resolve(url, attributes: attributes, context: OperationContext()) == file)
+            let second = try await source.tree(of: file)
+            #expect(first == second)
+            #expect(server.requests.map { $0.header("If-None-Match") } == [nil, "\"1\""])
+            #expect(server.requests.map(\.method) == ["GET", "HEAD"])
+            let view = try node.snapshots.view(of: first)
+            defer { view.release() }
+            #expect(try FileManager.default.contentsOfDirectory(atPath: view.path) == ["file.txt"])
+            let path = view.path + "/file.txt"
+            #expect(try String(contentsOfFile: path, encoding: .utf8) == "data")
+            let found = try FileManager.default.attributesOfItem(atPath: path)
+            #expect(found[.posixPermissions] as? Int == 0o640)
+            #expect((found[.ownerAccountID] as? NSNumber)?.intValue == 12)
+            #expect((found[.groupOwnerAccountID] as? NSNumber)?.intValue == 34)
+            #expect(found[.modificationDate] as? Date == Date(timeIntervalSince1970: 784_111_777))
+        }
+    }
+
+    @Test func `a wrong checksum is refused, a right one that is here asks nobody`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let url = "http://\(server.host)/file"
+            let wrong = try HTTPAttributes(attributes: ["http.checksum": Digest.of([]).description])
+            let error = await #expect(throws: HTTPSourceError.self) {
+                try await source.resolve(url, attributes: wrong, context: OperationContext())
+            }
+            #expect(error?.description.contains("digest mismatch for \(url)") == true)
+            let right = try HTTPAttributes(attributes: ["http.checksum": Digest.of("data".utf8).description])
+            _ = try await source.resolve(url, attributes: right, context: OperationContext())
+            #expect(server.requests.count == 1)
+        }
+    }
+
+    @Test func `a file is hashed with what a signature adds to it`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let file = try await source.resolve(
+                "http://\(server.host)/file", attributes: HTTPAttributes(attributes: [:]), context: OperationContext())
+            let hash = try await source.hash(of: file, as: SuffixedHash.Request(.sha256, suffix: Array("base".utf8)))
+            #expect(hash == SuffixedHash(text: "\(Digest.of("database".utf8))", suffix: Array("base".utf8)))
+        }
+    }
+
+    @Test func `what an address gave holds for the rest of a session, and only so long`() async throws {
+        let count = Mutex(0)
+        try await Self.withSource { _ in
+            let number = count.withLock { count in
+                count += 1
+                return count
+            }
+            return LoopbackHTTPServer.Response(200, headers: [("ETag", "\"\(number)\"")], body: Array("\(number)".utf8))
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: [:])
+            let url = "http://\(server.host)/file"
+            let (first, second) = (LoginSession(), LoginSession())
+            for (session, expected) in [(first, "1"), (first, "1"), (second, "3"), (first, "1")] {
+                let context = OperationContext(session: session)
+                let file = try await source.resolve(url, attributes: attributes, context: context)
+                #expect(file.digest == Digest.of(expected.utf8))
+            }
+            #expect(server.requests.map(\.method) == ["GET", "HEAD", "GET"])
+        }
+    }
+
+    @Test func `what an address gave to one of those who wait for a file holds for all of them`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: [:])
+            let url = "http://\(server.host)/file"
+            let (first, second) = (LoginSession(), LoginSession())
+            // The clients of shared work are one client anew each time.
+            for sessions in [[first], [second, first], [second]] {
+                _ = try await source.resolve(
+                    url, attributes: attributes, context: OperationContext(session: LoginSession()), sessions: sessions)
+            }
+            #expect(server.requests.map(\.method) == ["GET"])
+        }
+    }
+
+    @Test func `a file that is wanted in another way is downloaded anew, but not within a session`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let url = "http://\(server.host)/file"
+            let session = LoginSession()
+            for context in [OperationContext(session: session), OperationContext(session: session), OperationContext()]
+            {
+                for attributes in [[:], ["http.filename": "bar"]] as [[String: String]] {
+                    let file = try await source.resolve(
+                        url, attributes: try HTTPAttributes(attributes: attributes), context: context)
+                    #expect(file.filename == attributes["http.filename"] ?? "file")
+                    #expect(file.modified == 784_111_777)
+                }
+            }
+            #expect(server.requests.map(\.method) == ["GET", "HEAD", "GET"])
+            #expect(server.requests.last?.header("If-None-Match") == nil)
+        }
+    }
+
+    @Test func `a server that knows no HEAD may say that a file is unchanged when it is asked for it`() async throws {
+        try await Self.withSource { request in
+            if request.method == "HEAD" { return LoopbackHTTPServer.Response(405) }
+            return request.header("If-None-Match") == "\"1\"" ? LoopbackHTTPServer.Response(304) : Self.file
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: [:])
+            let url = "http://\(server.host)/file"
+            for _ in 0..<2 {
+                let file = try await source.resolve(url, attributes: attributes, context: OperationContext())
+                #expect(file.digest == Digest.of("data".utf8))
+                #expect(file.modified == 784_111_777)
+            }
+            #expect(server.requests.map(\.method) == ["GET", "HEAD", "GET"])
+        }
+    }
+
+    @Test func `a definition that names a checksum is told it back, and nobody is asked`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let url = "http://\(server.host)/file"
+            let wanted = Digest.of("data".utf8)
+            let pinned = try HTTPAttributes(attributes: ["http.checksum": wanted.description])
+            let file = try await source.preview(url, attributes: pinned, context: OperationContext())
+            #expect(file == HTTPFile(digest: wanted, filename: "file", mode: 0o600))
+            #expect(server.requests.isEmpty)
+            let free = try await source.preview(
+                url, attributes: try HTTPAttributes(attributes: [:]), context: OperationContext())
+            #expect(free.modified == 784_111_777)
+        }
+    }
+
+    @Test func `a named secret that the client lacks is told by its name`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: ["http.authheadersecret": "key"])
+            let error = await #expect(throws: HTTPSourceError.self) {
+                _ = try await source.resolve(
+                    "http://\(server.host)/file", attributes: attributes,
+                    context: OperationContext(session: LoginSession()))
+            }
+            #expect(error?.description.hasPrefix("failed to retrieve HTTP auth secret key") == true)
+            #expect(server.requests.isEmpty)
+        }
+    }
+
+    @Test func `a file behind a login is not given to a build without it, even if it knows the digest`() async throws {
+        try await Self.withSource { request in
+            request.header("Authorization") == "Bearer word" ? Self.file : LoopbackHTTPServer.Response(401)
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: ["http.checksum": Digest.of("data".utf8).description])
+            let url = "http://\(server.host)/file"
+            let known = OperationContext(session: LoginSession(secrets: ["HTTP_AUTH_TOKEN_127.0.0.1": "word"]))
+            _ = try await source.resolve(url, attributes: attributes, context: known)
+            let error = await #expect(throws: HTTPSourceError.self) {
+                _ = try await source.resolve(
+                    url, attributes: attributes, context: OperationContext(session: LoginSession()))
+            }
+            #expect(error?.description.hasPrefix("invalid response status 401 (Unauthorized)") == true)
+        }
+    }
+
+    /// A client with some secrets.
+    private final class LoginSession: StepSession {
+        private struct NotServed: Error {}
+        private let secrets: [String: String]
+
+        init(secrets: [String: String] = [:]) { self.secrets = secrets }
+
+        func secret(_ id: String) async throws -> [UInt8]? { secrets[id].map { Array($0.utf8) } }
+        func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
+        func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw NotServed() }
+        func hasSSHAgent(_ id: String) async throws -> Bool { false }
+    }
+
+    @Test func `a missing file is told with address and status`() async throws {
+        try await Self.withSource { _ in
+            LoopbackHTTPServer.Response(404)
+        } _: { server, _, source in
+            let url = "http://\(server.host)/file"
+            let error = await #expect(throws: HTTPSourceError.self) {
+                try await source.resolve(
+                    url, attributes: try HTTPAttributes(attributes: [:]), context: OperationContext())
+            }
+            #expect(error?.description == "invalid response status 404 (Not Found) for \(url)")
+        }
+    }
+}
