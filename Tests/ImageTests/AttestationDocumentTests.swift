@@ -4,6 +4,7 @@ import Interfaces
 import Testing
 
 @testable import Exporters
+@testable import ImageSource
 
 /// Statements, their manifests and their names, without any image.
 @Suite struct AttestationDocumentTests {
@@ -58,8 +59,8 @@ import Testing
             }
             let entry = made.descriptor(Digest.of([5]), size: 3)
             let index = ImageIndex(manifests: [Self.image, entry])
-            #expect(AttestationManifest.entry(about: Self.image.digest, in: index) == entry)
-            #expect(AttestationManifest.entry(about: entry.digest, in: index) == nil)
+            #expect(AttestationStorage.entry(about: Self.image.digest, in: index) == entry)
+            #expect(AttestationStorage.entry(about: entry.digest, in: index) == nil)
         }
     }
 

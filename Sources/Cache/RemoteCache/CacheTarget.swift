@@ -1,6 +1,6 @@
 internal import Foundation
 package import ContentStore
-package import Exporters
+internal import Exporters
 package import OCI
 package import Interfaces
 
