@@ -1,0 +1,21 @@
+extension Substring {
+    /// Removes and returns the longest prefix whose characters satisfy `predicate`.
+    @discardableResult
+    mutating func removePrefix(while predicate: (Character) -> Bool) -> Substring {
+        let prefix = prefix(while: predicate)
+        self = self[prefix.endIndex...]
+        return prefix
+    }
+}
+
+extension Character {
+    var isASCIIDigit: Bool { isASCII && isNumber }
+}
+
+extension String {
+    /// Formats a non-negative number with leading zeros.
+    init(_ value: some BinaryInteger, width: Int, radix: Int = 10) {
+        let digits = String(value, radix: radix)
+        self = String(repeating: "0", count: Swift.max(0, width - digits.utf8.count)) + digits
+    }
+}
