@@ -4,7 +4,7 @@ internal import Synchronization
 
 /// Runs the histories of consecutive seeds, checks each against the model, and shrinks those that fail.
 final class DifferentialRun: Sendable {
-    /// Read from `PEERBUILD_DIFFERENTIAL_*`, which `scripts/differential` sets.
+    /// Read from `PEERBUILD_DIFFERENTIAL_*`, which `scripts/soak differential` sets.
     ///
     /// The defaults are those of CI.
     struct Options: Sendable {
@@ -25,7 +25,7 @@ final class DifferentialRun: Sendable {
             func value<Value>(_ name: String, _ parse: (String) -> Value?) throws -> Value? {
                 guard let text = environment["PEERBUILD_DIFFERENTIAL_" + name], !text.isEmpty else { return nil }
                 guard let value = parse(text) else {
-                    throw HarnessFailure("invalid \(name.lowercased()) '\(text)'; see scripts/differential --help")
+                    throw HarnessFailure("invalid \(name.lowercased()) '\(text)'; see scripts/soak differential --help")
                 }
                 return value
             }
@@ -128,7 +128,7 @@ final class DifferentialRun: Sendable {
         Self.log("seed \(seed): \(violation)")
         let report = try await shrink(history, trace, violation, on: builder)
         let features = options.features.map(\.rawValue).sorted().joined(separator: ",")
-        let command = "scripts/differential --seed \(seed) --histories 1 --features \(features)"
+        let command = "scripts/soak differential --seed \(seed) --histories 1 --features \(features)"
         state.withLock { $0.summary.reports.append("seed \(seed) violates \(report)\nto repeat: \(command)") }
     }
 
