@@ -56,7 +56,7 @@ struct TerminalOutputTests {
         update.vertices[0].isCached = true
         summary.note(update)
         let report = BuildSummary.Report(
-            home: "n", slots: 1, nodes: 2, peerBytes: 2_000_000,
+            coordinator: "n", slots: 1, nodes: 2, peerBytes: 2_000_000,
             steps: [
                 "a": .init(node: "n", outcome: "executed", seconds: 4),
                 "b": .init(node: "m", outcome: "executed", seconds: 6),

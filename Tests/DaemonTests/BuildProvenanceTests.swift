@@ -77,12 +77,12 @@ import Testing
     @Test func `it names the node that ran each step`() async throws {
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
-            let home = cluster.nodes[0]
-            try await home.setDraining(node: "n0", true)
-            try await Self.withBuild("b", at: home, cluster.session("s")) { build in
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
+            try await Self.withBuild("b", at: coordinator, cluster.session("s")) { build in
                 let reference = try await build.load(try TestGraph.chain(["echo 1 > /1"]))
                 try await build.evaluate(reference)
-                let result = try await ProvenanceWriter(build: build, node: home.parts).attested(
+                let result = try await ProvenanceWriter(build: build, node: coordinator.parts).attested(
                     BuildResult(references: .single(reference)))
                 let definition = try Self.predicate(of: result).buildDefinition
                 let steps = definition.internalParameters.buildConfig?.llbDefinition ?? []
@@ -136,14 +136,14 @@ import Testing
     @Test func `a command runs where it did not run before, if another node is there`() async throws {
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
-            let home = cluster.nodes[0]
+            let coordinator = cluster.nodes[0]
             var places = StepPlaces()
             places.add(command: ["/bin/sh", "-c", "echo 1 > /1"], node: "n0")
             for node in ["n0", "n1"] { places.add(command: ["/bin/sh", "-c", "echo 2 > /2"], node: node) }
-            try await Self.withBuild("b", at: home, cluster.session("s"), options: places.options) { build in
+            try await Self.withBuild("b", at: coordinator, cluster.session("s"), options: places.options) { build in
                 let reference = try await build.load(try TestGraph.chain(["echo 1 > /1", "echo 2 > /2"]))
                 try await build.evaluate(reference)
-                let vertices = build.progress.report(reference: "b", home: "n0", name: { _ in "" }).vertices
+                let vertices = build.progress.report(reference: "b", coordinator: "n0", name: { _ in "" }).vertices
                 #expect(vertices.filter { $0.outcome == .executed }.map(\.node) == ["n1", "n1"])
             }
         }

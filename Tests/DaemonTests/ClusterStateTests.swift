@@ -160,17 +160,17 @@ struct ClusterStateTests {
                 return ring
             }
         ) { cluster in
-            let (home, late) = (cluster.nodes[0], cluster.nodes[1])
-            #expect(home.settings.keys.mapKey != late.settings.keys.mapKey)
+            let (coordinator, late) = (cluster.nodes[0], cluster.nodes[1])
+            #expect(coordinator.settings.keys.mapKey != late.settings.keys.mapKey)
             let definition = try TestGraph.chain(["echo 1 > /1"])
-            let handle = try await home.builds.beginBuild(
+            let handle = try await coordinator.builds.beginBuild(
                 BuildRequest(reference: "b", session: cluster.session("s")))
             _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
-            let keys = try home.store.mapEntries().map(\.key)
+            let keys = try coordinator.store.mapEntries().map(\.key)
             #expect(!keys.isEmpty)
             try await TestCluster.wait("the late node knows what the other holds") {
                 for key in keys {
-                    guard await late.digests.holders(of: key) == [home.selfID] else { return false }
+                    guard await late.digests.holders(of: key) == [coordinator.selfID] else { return false }
                 }
                 return true
             }

@@ -65,7 +65,7 @@ struct ConstraintTests {
             (operation.exec.mounts[0].dest, operation.exec.mounts[0].input) = ("/", -1)
             operation.exec.security = .insecure
             let execution = StepRequest(
-                asker: "b", build: "b", home: cluster.nodes[0].selfID, operation: operation, resources: nil,
+                asker: "b", build: "b", coordinator: cluster.nodes[0].selfID, operation: operation, resources: nil,
                 name: "step",
                 key: CacheKey(Digest.of([1])), aliases: [], inputs: [], entitlements: ["security.insecure"],
                 session: nil, ignoresCache: false, priority: .local)

@@ -18,10 +18,10 @@ struct DeviceStepTests {
             env: [CARD=here]
         """
 
-    private func build(device: String, at home: Node, _ cluster: TestCluster) async throws {
+    private func build(device: String, at coordinator: Node, _ cluster: TestCluster) async throws {
         var request = BuildRequest(reference: device, session: cluster.session("s"))
         request.entitlements = ["device"]
-        let handle = try await home.builds.beginBuild(request)
+        let handle = try await coordinator.builds.beginBuild(request)
         var graph = TestGraph()
         let directory = graph.directory()
         let step = graph.run("[ $CARD = here ]", on: directory, device: device)
@@ -38,15 +38,15 @@ struct DeviceStepTests {
             parameters.devices = DeviceSettings(directories: parameters.name == "n1" ? [directory] : [])
         }
         try await TestCluster.with(2, change: change) { cluster in
-            let home = cluster.nodes[0]
-            #expect(home.builds.worker.devices.isEmpty)
+            let coordinator = cluster.nodes[0]
+            #expect(coordinator.builds.worker.devices.isEmpty)
             #expect(cluster.nodes[1].builds.worker.devices.map(\.name) == ["vendor.example/card=one"])
-            try await build(device: "vendor.example/card=one", at: home, cluster)
-            let report = try #require(await home.report(ofBuild: "vendor.example/card=one"))
+            try await build(device: "vendor.example/card=one", at: coordinator, cluster)
+            let report = try #require(await coordinator.report(ofBuild: "vendor.example/card=one"))
             #expect(report.vertices.first { $0.outcome == .executed }?.node == "n1")
 
             let error = await #expect(throws: BuildError.self) {
-                try await build(device: "vendor.example/card=two", at: home, cluster)
+                try await build(device: "vendor.example/card=two", at: coordinator, cluster)
             }
             #expect(error?.message.contains("required device \"vendor.example/card=two\" is not registered") == true)
         }

@@ -71,11 +71,11 @@ struct DrainTests {
 
     @Test func `a step that outlasts the limit moves, and uncordon ends a drain`() async throws {
         try await TestCluster.with(2) { cluster in
-            let (home, other) = (cluster.nodes[0], cluster.nodes[1])
-            try await home.setDraining(node: "n0", true)
+            let (coordinator, other) = (cluster.nodes[0], cluster.nodes[1])
+            try await coordinator.setDraining(node: "n0", true)
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
-                let build = try await home.builds.beginBuild(
+                let build = try await coordinator.builds.beginBuild(
                     BuildRequest(reference: "b", session: cluster.session("s")))
                 let result = BuildResult(references: .single(try await build.load(try TestGraph.chain(["sleep 1000"]))))
                 group.addTask { _ = try? await build.run(exporting: result) }
@@ -84,14 +84,14 @@ struct DrainTests {
                     await build.abandon(reason: "the test is over")
                 }
                 try await TestCluster.wait("the step runs") { other.slots.current.running == 1 }
-                async let waiting = try? Self.drain("n1", from: home, within: .seconds(3_600))
+                async let waiting = try? Self.drain("n1", from: coordinator, within: .seconds(3_600))
                 try await TestCluster.wait("the drain has begun") { other.door.refusal != nil }
-                for name in ["n1", "n0"] { try await home.setDraining(node: name, false) }
+                for name in ["n1", "n0"] { try await coordinator.setDraining(node: name, false) }
                 #expect(await waiting == nil)
                 try await TestCluster.wait("the home takes steps") { other.cluster.livePeers.allSatisfy(\.takesWork) }
-                _ = try await Self.drain("n1", from: home, within: .milliseconds(200))
+                _ = try await Self.drain("n1", from: coordinator, within: .milliseconds(200))
                 try await TestCluster.wait("the step has moved") {
-                    other.slots.current.running == 0 && home.slots.current.running == 1
+                    other.slots.current.running == 0 && coordinator.slots.current.running == 1
                 }
                 #expect(cluster.logs[0].lines(with: "lost its node").isEmpty)
             }
@@ -101,13 +101,13 @@ struct DrainTests {
     @Test func `costly results get their copies, with those below them, and new ones when a keeper goes`() async throws
     {
         try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.copiedCostMin) = (2, 3_600) }) { cluster in
-            let home = cluster.nodes[0]
-            try await Self.build(["echo 1 > /1", "echo 2 > /2", Self.random], at: home, cluster)
-            let records = try home.store.leastRecentlyUsed(3).sorted { $0.bytes < $1.bytes }
+            let coordinator = cluster.nodes[0]
+            try await Self.build(["echo 1 > /1", "echo 2 > /2", Self.random], at: coordinator, cluster)
+            let records = try coordinator.store.leastRecentlyUsed(3).sorted { $0.bytes < $1.bytes }
             var costly = records[1]
             costly.cost = 3_600
-            try home.store.store(costly)
-            let giver = home.minimumCopies
+            try coordinator.store.store(costly)
+            let giver = coordinator.minimumCopies
             var others = Array(cluster.nodes[1...])
             for _ in 0...1 {
                 await giver.pass()

@@ -21,13 +21,13 @@ struct FailureContainerTests {
     @Test(arguments: [false, true])
     func `a failed step's files can be mounted in a container, wherever it ran`(isRemote: Bool) async throws {
         try await TestCluster.with(2) { cluster in
-            let home = cluster.nodes[0]
+            let coordinator = cluster.nodes[0]
             try await cluster.nodes[isRemote ? 0 : 1].setDraining(node: isRemote ? "n0" : "n1", true)
             try await TestCluster.wait("the drain is known") {
-                isRemote || home.cluster.livePeers.allSatisfy { $0.load.isDraining }
+                isRemote || coordinator.cluster.livePeers.allSatisfy { $0.load.isDraining }
             }
             let session = cluster.session("s")
-            let build = try await home.builds.beginBuild(BuildRequest(reference: "b", session: session))
+            let build = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: session))
             let reference = try await build.load(try TestGraph.chain(["echo left > /left; exit 7"]))
             let error = await #expect(throws: BuildError.self) { try await build.evaluate(reference) }
             let step = try #require(error?.step)

@@ -24,9 +24,9 @@ struct HistoryTests {
 
     @Test func `any node shows a build, another one gets a copy, and a deletion reaches all`() async throws {
         try await TestCluster.with(2) { cluster in
-            let (home, other) = (cluster.nodes[0], cluster.nodes[1])
-            home.history.begin(HistoryEntry(reference: "running", created: 1))
-            let entry = try await Self.finishBuild("b", at: home)
+            let (coordinator, other) = (cluster.nodes[0], cluster.nodes[1])
+            coordinator.history.begin(HistoryEntry(reference: "running", created: 1))
+            let entry = try await Self.finishBuild("b", at: coordinator)
             #expect(await other.history.outlines(noOlderThan: .zero).map(\.reference) == ["running", "b"])
             let log = entry.blobs[0]
             #expect(try await other.history.size(of: log.digest) == log.size)
@@ -38,25 +38,25 @@ struct HistoryTests {
             // Blobs stay as long as a build runs that may use them.
             var running = HistoryEntry(reference: "running", created: 1)
             running.completed = 2
-            try await home.history.finish(running)
+            try await coordinator.history.finish(running)
             #expect(try await other.history.pin("b", true))
-            #expect(await home.history.entries(of: ["b"]).map(\.isPinned) == [true])
+            #expect(await coordinator.history.entries(of: ["b"]).map(\.isPinned) == [true])
             #expect(try await other.history.delete("b"))
-            #expect(await home.history.entries(of: ["b"]).map(\.isDeleted) == [true])
+            #expect(await coordinator.history.entries(of: ["b"]).map(\.isDeleted) == [true])
             for node in cluster.nodes {
                 #expect(try await node.history.size(of: log.digest) == nil)
                 #expect(try await !node.diskUsage().records.contains { $0.id.contains(log.digest.hex) })
             }
-            #expect(try await !home.history.delete("never"))
+            #expect(try await !coordinator.history.delete("never"))
         }
     }
 
     @Test func `who may hear of builds a little later does not cause new questions`() async throws {
         try await TestCluster.with(2) { cluster in
-            let (home, other) = (cluster.nodes[0].history, cluster.nodes[1].history)
-            home.begin(HistoryEntry(reference: "a", created: 1))
+            let (coordinator, other) = (cluster.nodes[0].history, cluster.nodes[1].history)
+            coordinator.begin(HistoryEntry(reference: "a", created: 1))
             #expect(await other.outlines(noOlderThan: .zero).map(\.reference) == ["a"])
-            home.begin(HistoryEntry(reference: "b", created: 2))
+            coordinator.begin(HistoryEntry(reference: "b", created: 2))
             other.begin(HistoryEntry(reference: "c", created: 3))
             #expect(await other.outlines(noOlderThan: .seconds(600)).map(\.reference) == ["a", "c"])
             #expect(await other.outlines(noOlderThan: .zero).map(\.reference) == ["a", "b", "c"])
@@ -65,8 +65,8 @@ struct HistoryTests {
 
     @Test func `a record outlives the node that led its build, and then the one that had the copy`() async throws {
         try await TestCluster.with(3) { cluster in
-            let home = cluster.nodes[0]
-            let log = try await Self.finishBuild("b", at: home).blobs[0]
+            let coordinator = cluster.nodes[0]
+            let log = try await Self.finishBuild("b", at: coordinator).blobs[0]
             let holds = { (node: Node) in
                 FileManager.default.fileExists(
                     atPath: node.settings.root + "/history/builds/" + Digest.of("b".utf8).hex)
@@ -76,7 +76,7 @@ struct HistoryTests {
             let last = try #require(cluster.nodes.dropFirst().first { !holds($0) })
             // Nothing is missing yet.
             #expect(await holder.history.renewCopies() && !holds(last))
-            await home.stop(leaving: true)
+            await coordinator.stop(leaving: true)
             try await TestCluster.wait("the home has gone") { holder.cluster.livePeers.count == 1 }
             #expect(await holder.history.renewCopies() && holds(last))
             await holder.stop(leaving: true)

@@ -95,15 +95,15 @@ struct MovingBuildTests {
         async throws
     {
         try await TestCluster.with(2) { cluster in
-            let (home, other) = (cluster.nodes[0], cluster.nodes[1])
+            let (coordinator, other) = (cluster.nodes[0], cluster.nodes[1])
             let costly = "sleep 1; " + Self.random
             let lead = try await Lead([costly, "echo begun; sleep 1000"], at: 0, cluster, ["has-other-nodes"])
             try await lead.untilBegun {
                 try await TestCluster.wait("the copy is there") { try !other.store.leastRecentlyUsed(1).isEmpty }
                 var entry = HistoryEntry(reference: "b", created: UnixTime.now())
                 entry.completed = entry.created
-                try await home.history.finishWithCopy(entry)
-                await home.stop(leaving: false)
+                try await coordinator.history.finishWithCopy(entry)
+                await coordinator.stop(leaving: false)
             }
             #expect(await other.history.entries(of: ["b"]).count == 1)
             _ = try await Lead([costly], at: 1, cluster, ["has-moved"]).output()

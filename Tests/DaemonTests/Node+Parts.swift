@@ -14,5 +14,5 @@ extension Node {
     var records: RecordIndex { executing.records }
     var slots: Slots { executing.slots }
     var fitness: RuntimeHealth { executing.fitness }
-    var parts: Coordinator { home }
+    var parts: Coordinator { coordinator }
 }

@@ -39,8 +39,8 @@ struct NodeFaultTests {
         func remove() { try? FileManager.default.removeItem(at: URL(filePath: path).deletingLastPathComponent()) }
     }
 
-    private func build(_ script: String, at home: Node, _ cluster: TestCluster) async throws {
-        let handle = try await home.builds.beginBuild(BuildRequest(reference: script, session: cluster.session("s")))
+    private func build(_ script: String, at coordinator: Node, _ cluster: TestCluster) async throws {
+        let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: script, session: cluster.session("s")))
         let reference = try await handle.load(try TestGraph.chain([script]))
         _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
     }
@@ -50,26 +50,26 @@ struct NodeFaultTests {
         let runtime = try Runtime()
         defer { runtime.remove() }
         try await TestCluster.with(2, change: { if $0.name == "n1" { $0.runtimePath = runtime.path } }) { cluster in
-            let (home, sick) = (cluster.nodes[0], cluster.nodes[1])
-            try await home.setDraining(node: "n0", true)
-            try await build("echo 1 > /1", at: home, cluster)
-            #expect(await home.report(ofBuild: "echo 1 > /1")?.vertices.contains { $0.node == "n1" } == true)
+            let (coordinator, sick) = (cluster.nodes[0], cluster.nodes[1])
+            try await coordinator.setDraining(node: "n0", true)
+            try await build("echo 1 > /1", at: coordinator, cluster)
+            #expect(await coordinator.report(ofBuild: "echo 1 > /1")?.vertices.contains { $0.node == "n1" } == true)
 
             try runtime.breakDown()
-            try await build("echo 2 > /2", at: home, cluster)
-            let report = try #require(await home.report(ofBuild: "echo 2 > /2"))
+            try await build("echo 2 > /2", at: coordinator, cluster)
+            let report = try #require(await coordinator.report(ofBuild: "echo 2 > /2"))
             let ran = try #require(report.vertices.first { $0.outcome == .executed })
             #expect(ran.node == "n0" && ran.attempts == 2)
             let conditions = { @Sendable in
-                await home.members().first { $0.name == "n1" }?.conditions.filter { $0 != "disk-low" } ?? []
+                await coordinator.members().first { $0.name == "n1" }?.conditions.filter { $0 != "disk-low" } ?? []
             }
             try await TestCluster.wait("the other is known to be unable") {
                 await conditions() == ["unable", "no-runtime"]
             }
-            #expect(await home.gossip().warnings.contains { $0.hasPrefix("node n1 gets no steps: the OCI runtime") })
+            #expect(await coordinator.gossip().warnings.contains { $0.hasPrefix("node n1 gets no steps: the OCI runtime") })
             #expect(await sick.gossip().warnings.contains { $0.contains("creating cgroup directory") })
-            try await build("echo 3 > /3", at: home, cluster)
-            #expect(await home.report(ofBuild: "echo 3 > /3")?.vertices.allSatisfy { $0.attempts <= 1 } == true)
+            try await build("echo 3 > /3", at: coordinator, cluster)
+            #expect(await coordinator.report(ofBuild: "echo 3 > /3")?.vertices.allSatisfy { $0.attempts <= 1 } == true)
 
             try runtime.mend()
             #expect(await sick.fitness.check() == nil)
@@ -94,10 +94,10 @@ struct NodeFaultTests {
 
     @Test func `a step's own mistake is tried once`() async throws {
         try await TestCluster.with(2) { cluster in
-            let home = cluster.nodes[0]
+            let coordinator = cluster.nodes[0]
             for script in ["exit 3", "exec /nowhere"] {
-                await #expect(throws: BuildError.self) { try await build(script, at: home, cluster) }
-                #expect(await home.report(ofBuild: script)?.vertices.allSatisfy { $0.attempts <= 1 } == true)
+                await #expect(throws: BuildError.self) { try await build(script, at: coordinator, cluster) }
+                #expect(await coordinator.report(ofBuild: script)?.vertices.allSatisfy { $0.attempts <= 1 } == true)
             }
         }
     }

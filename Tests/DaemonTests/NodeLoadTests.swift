@@ -63,8 +63,8 @@ struct NodeLoadTests {
     @Test(arguments: [512, 1_400])
     func `nodes with packets of another size know each other's keys`(limit: Int) async throws {
         try await TestCluster.with(3, change: { $0.packetLimit = limit }) { cluster in
-            let home = cluster.nodes[0]
-            let handle = try await home.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let coordinator = cluster.nodes[0]
+            let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let definition = try TestGraph.chain(["echo 1 > /1"])
             _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
             var keys: [(owner: Node, key: CacheKey)] = []
@@ -104,8 +104,8 @@ struct NodeLoadTests {
             ahead.withLock { $0 } + origin.duration(to: .now)
         }
         try await TestCluster.with(2, change: { if $0.name == "n1" { $0.wallClock = readWall } }) { cluster in
-            let (home, restored) = (cluster.nodes[0], cluster.nodes[1])
-            let boot = try #require(home.cluster.livePeers.first).bootID
+            let (coordinator, restored) = (cluster.nodes[0], cluster.nodes[1])
+            let boot = try #require(coordinator.cluster.livePeers.first).bootID
             ahead.withLock { $0 += .seconds(20) }
             try await TestCluster.wait("the step is counted") {
                 await restored.gossip().counters["clockJumps"] == 1
@@ -113,20 +113,20 @@ struct NodeLoadTests {
             #expect(await restored.gossip().counters["bootsTaken"] == 0)
             ahead.withLock { $0 += .seconds(300) }
             try await TestCluster.wait("the other hears of the new boot") {
-                home.cluster.livePeers.first.map { $0.bootID > boot } == true
+                coordinator.cluster.livePeers.first.map { $0.bootID > boot } == true
             }
             #expect(await restored.gossip().counters["bootsTaken"] == 1)
             try await TestCluster.wait("it says why") {
                 cluster.logs[1].lines(with: "as after a restored snapshot").count == 1
             }
             // It does what it did before, and was never given up.
-            try await home.setDraining(node: "n0", true)
-            let handle = try await home.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            try await coordinator.setDraining(node: "n0", true)
+            let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let definition = try TestGraph.chain(["echo 1 > /1"])
             _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
-            let report = try #require(await home.report(ofBuild: "b"))
+            let report = try #require(await coordinator.report(ofBuild: "b"))
             #expect(report.vertices.contains { $0.outcome == .executed && $0.node == "n1" })
-            #expect(await home.gossip().counters["members.deaths"] == 0)
+            #expect(await coordinator.gossip().counters["members.deaths"] == 0)
         }
     }
 }

@@ -53,13 +53,13 @@ struct NodeTests {
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let secret = "t0p-\(UUID().uuidString)"
-            let home = cluster.nodes[0]
-            try await home.setDraining(node: "n0", true)
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
             let script = "x=$(cat /run/secrets/token); [ ${#x} = \(secret.count) ] && echo ok > /ok"
             try await build(
-                try TestGraph.chain([script], secret: "token"), at: home, "b",
+                try TestGraph.chain([script], secret: "token"), at: coordinator, "b",
                 session: cluster.session("s", secrets: ["token": secret]))
-            let report = try #require(await home.report(ofBuild: "b"))
+            let report = try #require(await coordinator.report(ofBuild: "b"))
             #expect(report.vertices.contains { $0.outcome == .executed && $0.node == "n1" })
             for node in cluster.nodes { #expect(try Self.files(below: node.settings.root, containing: secret).isEmpty) }
         }
@@ -106,13 +106,13 @@ struct NodeTests {
     @Test(arguments: [false, true])
     func `the end of a build stops its step within a second`(isRemote: Bool) async throws {
         try await TestCluster.with(2) { cluster in
-            let home = cluster.nodes[0]
+            let coordinator = cluster.nodes[0]
             try await cluster.nodes[isRemote ? 0 : 1].setDraining(node: isRemote ? "n0" : "n1", true)
             try await TestCluster.wait("the drain is known") {
-                isRemote || home.cluster.livePeers.allSatisfy { $0.load.isDraining }
+                isRemote || coordinator.cluster.livePeers.allSatisfy { $0.load.isDraining }
             }
             let executor = cluster.nodes[isRemote ? 1 : 0]
-            let handle = try await home.builds.beginBuild(
+            let handle = try await coordinator.builds.beginBuild(
                 BuildRequest(reference: "b", session: cluster.session("s")))
             let reference = try await handle.load(try TestGraph.chain(["sleep 1000"]))
             try await withThrowingTaskGroup(of: Void.self) { group in

@@ -141,15 +141,15 @@ import Testing
         defer { registry.stop() }
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
-            let home = cluster.nodes[0]
-            try await home.setDraining(node: "n0", true)
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
             var request = BuildRequest(reference: "one", session: cluster.session("one"))
             request.cacheExports = [Self.option(registry, ["mode": "max"])]
-            let handle = try await home.builds.beginBuild(request)
+            let handle = try await coordinator.builds.beginBuild(request)
             let reference = try await handle.load(try Self.definition())
             _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
-            #expect(await home.counters().verticesExecuted == 0)
-            #expect(await home.counters().layerBytesPulled == 0)
+            #expect(await coordinator.counters().verticesExecuted == 0)
+            #expect(await coordinator.counters().layerBytesPulled == 0)
         }
         #expect(try await Self.build(importing: [Self.option(registry)]).executed == 0)
     }

@@ -71,14 +71,14 @@ struct PullingTests {
             parameters.leaseRenewalPeriod = .milliseconds(50)
         }
         try await TestCluster.with(2, change: change) { cluster in
-            let (home, executor) = (cluster.nodes[0], cluster.nodes[1])
-            try await home.setDraining(node: "n0", true)
+            let (coordinator, executor) = (cluster.nodes[0], cluster.nodes[1])
+            try await coordinator.setDraining(node: "n0", true)
             var graph = TestGraph()
             let root = graph.directory()
             let quick = graph.run("echo made > /quick", on: root)
             let slow = graph.run("sleep 1000", on: root)
             let target = graph.run("cat /side/quick", on: slow, reading: quick)
-            let handle = try await home.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let reference = try await handle.load(try graph.definition(for: target))
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {
@@ -109,7 +109,7 @@ struct PullingTests {
                 await handle.abandon(reason: "test")
                 try await group.waitForAll()
             }
-            let held = await home.parts.solver.held
+            let held = await coordinator.parts.solver.held
             #expect(held == (vertices: 0, builds: 0))
         }
     }
@@ -140,7 +140,7 @@ struct PullingTests {
                 logger: known.logger)
             let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
                 try await executor.execute(
-                    Self.makeDirectory(in: reading.tree, home: node.selfID), Self.noObserver)
+                    Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)
             }
             guard case .finished(let record, false, let moved, _) = outcome else {
                 Issue.record("the step ends in \(outcome)")
@@ -204,15 +204,15 @@ struct PullingTests {
 
     @Test func `a result that comes to be read is not collected while its last layers arrive`() async throws {
         try await TestCluster.with(2) { cluster in
-            let home = cluster.nodes[0]
-            try await home.setDraining(node: "n0", true)
-            let (parts, dialer) = (home.parts, WatchedDialer(home.cluster))
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
+            let (parts, dialer) = (coordinator.parts, WatchedDialer(coordinator.cluster))
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
-                try await home.removeUsage(home.diskUsage().records) { _ in }
+                try await coordinator.removeUsage(coordinator.diskUsage().records) { _ in }
             }
             var watched = parts
-            watched.fetcher = fetcher(of: home, dialer, period: LeaseRenewal.periodDefault)
+            watched.fetcher = fetcher(of: coordinator, dialer, period: LeaseRenewal.periodDefault)
             let session = cluster.session("s")
             let build = Build(BuildRequest(reference: "b", session: session), node: watched) { _ in }
             await parts.solver.begin(
@@ -229,7 +229,7 @@ struct PullingTests {
         started: {}, log: { _, _ in }, progress: { _, _, _, _, _ in })
 
     /// A step that needs all of a tree.
-    private static func makeDirectory(in tree: Assignment.Input, home: PeerID) -> StepRequest {
+    private static func makeDirectory(in tree: Assignment.Input, coordinator: PeerID) -> StepRequest {
         var operation = Pb_Op()
         operation.inputs = [Pb_Input()]
         operation.file.actions = [
@@ -243,7 +243,7 @@ struct PullingTests {
             }
         ]
         return StepRequest(
-            asker: "b", build: "b", home: home, operation: operation, resources: nil, name: "mkdir /made",
+            asker: "b", build: "b", coordinator: coordinator, operation: operation, resources: nil, name: "mkdir /made",
             key: CacheKey(Digest.of(Array("mkdir".utf8))), aliases: [], inputs: [tree], entitlements: [], session: nil,
             ignoresCache: true, priority: .local)
     }

@@ -18,9 +18,9 @@ struct QueueReliefNodeTests {
     }
 
     @Test(arguments: [true, false])
-    func `a step that waits in a queue runs once, on the node that becomes free`(waitsAtHome: Bool) async throws {
+    func `a step that waits in a queue runs once, on the node that becomes free`(waitsAtCoordinator: Bool) async throws {
         try await TestCluster.with(2, slots: 1) { cluster in
-            let (busy, free) = (cluster.nodes[waitsAtHome ? 0 : 1], cluster.nodes[waitsAtHome ? 1 : 0])
+            let (busy, free) = (cluster.nodes[waitsAtCoordinator ? 0 : 1], cluster.nodes[waitsAtCoordinator ? 1 : 0])
             let (freed, never) = (Promise<Void>(), Promise<Void>())
             let request = BuildRequest(reference: "b", session: cluster.session("s"))
             let handle = try await cluster.nodes[0].builds.beginBuild(request)

@@ -71,12 +71,12 @@ struct SharedRunTests {
             jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, graceTime: .milliseconds(1))
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
-        let (home, executor) = MemoryStream.pair()
+        let (coordinator, executor) = MemoryStream.pair()
         var follower = Ear().follower
         let link = RequesterConnection()
         follower.link = link
         let number = try #require(run.join(follower))
-        home.breakLink()
+        coordinator.breakLink()
         _ = try? await link.watching { try await executor.receive() }
         let waiting = Task { try await run.outcome(for: number) }
         waiting.cancel()

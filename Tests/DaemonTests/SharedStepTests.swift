@@ -27,15 +27,15 @@ struct SharedStepTests {
         try await TestCluster.with(2) { cluster in
             let definition = try TestGraph.chain(
                 ["echo begun; sleep 2; echo ended; echo made > /o"], session: sharing == .oneGraph ? "first" : nil)
-            let homes = [cluster.nodes[0], cluster.nodes[sharing == .twoNodes ? 1 : 0]]
+            let coordinators = [cluster.nodes[0], cluster.nodes[sharing == .twoNodes ? 1 : 0]]
             let sessions = ["first", "second"].map { cluster.session($0) }
             let screens = [Screen(), Screen()]
             var handles: [any BuildHandle] = []
             var references: [BuildReference] = []
-            for (number, home) in homes.enumerated() {
+            for (number, coordinator) in coordinators.enumerated() {
                 var request = BuildRequest(reference: "b\(number)", session: sessions[number])
                 request.findSession = { id in sessions.first { $0.id == id } }
-                handles.append(try await home.builds.beginBuild(request))
+                handles.append(try await coordinator.builds.beginBuild(request))
                 references.append(try await handles[number].load(definition))
             }
             let (first, second) = (handles[0], handles[1])

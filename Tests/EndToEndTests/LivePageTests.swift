@@ -17,18 +17,18 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["a", "b"], in: workspace, slots: 1, more: ["--http", "127.0.0.1:0", "--spare-slots", "0"])
-                let (home, other) = try (cluster["a"], cluster["b"])
+                let (coordinator, other) = try (cluster["a"], cluster["b"])
                 // One build holds the home's slot, and the other one waits for it. The script ends each `sleep` when it
                 // has seen enough.
                 let mark = "9\(UInt32.random(in: 1_000_000...9_999_999))"
                 let holding = try workspace.context("FROM base\nRUN sleep \(mark)1 || true")
                 let waiting = try workspace.context("FROM base\nRUN echo '<img>' $((6*7)); sleep \(mark)2; echo end")
-                let holder = try home.startBuild(holding, base: cluster.base)
+                let holder = try coordinator.startBuild(holding, base: cluster.base)
                 try await eventually("the first step runs") {
                     try await other.command(["top"]).output.contains("steps running 1, waiting 0")
                 }
                 _ = try await other.command(["cordon", "b"])
-                let build = try home.startBuild(waiting, base: cluster.base)
+                let build = try coordinator.startBuild(waiting, base: cluster.base)
                 try await eventually("the second step waits", state: { build.errors }) {
                     try await other.command(["top"]).output.contains("steps running 1, waiting 1")
                 }
@@ -44,7 +44,7 @@ extension EndToEnd {
                     try FileManager.default.contentsOfDirectory(atPath: other.root + "/history/builds")
                         .count { !$0.contains(".") } >= 2
                 }
-                try await home.crash()
+                try await coordinator.crash()
                 let result = try await browser.end(within: 120)
                 #expect(result.status == 0 && statuses == [0, 0], "\(result.output)\(result.errors)")
             }

@@ -16,17 +16,17 @@ extension EndToEnd {
                         "OTEL_EXPORTER_OTLP_ENDPOINT": "http://" + collector.host, "OTEL_BSP_SCHEDULE_DELAY": "20",
                         "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
                     ])
-                let home = try cluster["a"]
+                let coordinator = try cluster["a"]
                 let url: String = try await eventually("the port is served") {
-                    home.log.firstMatch(of: /metrics are at (http[^"]+)/).map { String($0.1) }
+                    coordinator.log.firstMatch(of: /metrics are at (http[^"]+)/).map { String($0.1) }
                 }
                 func get(_ path: String) async throws -> String {
                     try await workspace.check(["curl", "-s", "--noproxy", "*", "-w", "%{http_code}", url + path])
                 }
-                _ = try await home.command(["cordon", "a"])
-                _ = try await home.build(try workspace.context("FROM base\nRUN exit 3"), base: cluster.base)
+                _ = try await coordinator.command(["cordon", "a"])
+                _ = try await coordinator.build(try workspace.context("FROM base\nRUN exit 3"), base: cluster.base)
 
-                let lines = home.log.split(separator: "\n").compactMap {
+                let lines = coordinator.log.split(separator: "\n").compactMap {
                     try? JSONDecoder().decode([String: String].self, from: Data($0.utf8))
                 }
                 let end = try #require(lines.first { $0["msg"] == "build failed" })
@@ -50,7 +50,7 @@ extension EndToEnd {
                 }
 
                 let ready = try await get("/readyz")
-                _ = try await home.command(["drain", "a"])
+                _ = try await coordinator.command(["drain", "a"])
                 #expect(
                     [ready, try await get("/readyz"), try await get("/livez")] == [
                         "ok\n200", "draining\n503", "ok\n200",

@@ -23,24 +23,24 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true, slots: 1)
                 let context = try workspace.context(Self.dockerfile)
-                let home = try cluster["a"]
+                let coordinator = try cluster["a"]
                 let tree = workspace.path + "/tree"
-                let build = try home.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
+                let build = try coordinator.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
 
-                let (name, executor) = try await Self.stepElsewhere(of: build, at: home, in: cluster)
+                let (name, executor) = try await Self.stepElsewhere(of: build, at: coordinator, in: cluster)
                 executor.send(signal)
 
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 for vertex in explanation.vertices ?? [] where vertex.outcome == "executed" {
                     #expect((vertex.attempts ?? 0) == (vertex.name == name ? 2 : 1), "\(vertex)")
                     #expect(vertex.node != executor.name, "\(vertex)")
                 }
                 if signal == SIGSTOP {
                     executor.send(SIGCONT)
-                    try await home.waitForMember(executor.name, "alive", within: 60)
+                    try await coordinator.waitForMember(executor.name, "alive", within: 60)
                 } else {
                     // A crash leaves what the next start removes.
                     try await executor.start()
@@ -54,14 +54,14 @@ extension EndToEnd {
         {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
-                let (home, next) = (try cluster["a"], try cluster["b"])
+                let (coordinator, next) = (try cluster["a"], try cluster["b"])
                 let tree = workspace.path + "/tree"
                 // The last `--addr` counts.
-                let build = try home.startBuild(
+                let build = try coordinator.startBuild(
                     try workspace.context(Self.dockerfile), base: cluster.base,
-                    ["--addr", "\(home.address),\(next.address)", "-o", "type=local,dest=\(tree)"])
-                let (name, _) = try await Self.stepElsewhere(of: build, at: home, in: cluster)
-                try await home.crash()
+                    ["--addr", "\(coordinator.address),\(next.address)", "-o", "type=local,dest=\(tree)"])
+                let (name, _) = try await Self.stepElsewhere(of: build, at: coordinator, in: cluster)
+                try await coordinator.crash()
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 #expect(result.errors.contains("the build goes on at the next one"), "\(result.errors)")
@@ -69,7 +69,7 @@ extension EndToEnd {
                 let again = try await next.explain().vertices ?? []
                 #expect(again.contains { $0.name == name && $0.outcome != "executed" }, "\(again)")
                 // A crash leaves what the next start removes.
-                try await home.start()
+                try await coordinator.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
@@ -138,12 +138,12 @@ extension EndToEnd {
 
         /// A step of the build that runs on another node than its home, and that node.
         private static func stepElsewhere(
-            of build: Command, at home: TestNode, in cluster: TestCluster
+            of build: Command, at coordinator: TestNode, in cluster: TestCluster
         ) async throws -> (String, TestNode) {
-            try await eventually("a step runs on another node", state: { build.errors + home.log }) {
+            try await eventually("a step runs on another node", state: { build.errors + coordinator.log }) {
                 guard build.isRunning else { throw HarnessFailure("the build is over: \(build.errors)") }
-                guard let reference = try await home.status().builds.first?.ref else { return nil }
-                let vertices = try await home.explain(reference).vertices ?? []
+                guard let reference = try await coordinator.status().builds.first?.ref else { return nil }
+                let vertices = try await coordinator.explain(reference).vertices ?? []
                 guard
                     let vertex = vertices.first(where: { vertex in
                         (vertex.name ?? "").contains("RUN sleep") && ["b", "c"].contains(vertex.node)

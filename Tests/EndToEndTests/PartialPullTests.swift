@@ -16,22 +16,22 @@ extension EndToEnd {
         @Test func `a copy of one directory out of a stage pulls that directory`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["holder", "home"], in: workspace, namespaces: true)
-                let (holder, home) = (try cluster["holder"], try cluster["home"])
+                let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
                 try await holder.mustBuild(try workspace.context(Self.side), base: cluster.base)
-                try await home.drain([holder])
+                try await coordinator.drain([holder])
 
                 let tree = workspace.path + "/tree"
                 let copy = "COPY --from=side /way/ /copy/"
                 let context = try workspace.context(
                     "\(Self.side)\nFROM base\n\(copy)\nRUN mkdir /out && cp /copy/file /out/ && sha256sum -c /copy/sum\n"
                 )
-                try await home.mustBuild(
+                try await coordinator.mustBuild(
                     context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
                 try await Self.expectCopy(tree, workspace)
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 #expect(explanation.pulledBytes < Self.smallBytesMax, "\(explanation)")
                 #expect(explanation.leftOut == Self.largeBytes, "\(explanation)")
-                #expect(try await home.status().counters.layerBytesLeftOut == Self.largeBytes)
+                #expect(try await coordinator.status().counters.layerBytesLeftOut == Self.largeBytes)
                 // What the build pulled, the holder served, as both say, and the build says who.
                 #expect(explanation.served == ["holder": explanation.pulledBytes], "\(explanation)")
                 #expect(try explanation.vertex(copy).served(by: "holder") > 1_000_000, "\(explanation)")
@@ -39,10 +39,10 @@ extension EndToEnd {
 
                 // The part is not the stage: with the holder gone the stage's step runs again.
                 try await holder.crash()
-                try await home.waitForMember("holder", "dead")
+                try await coordinator.waitForMember("holder", "dead")
                 let whole = try workspace.context("\(Self.side)\nRUN ls -l /large/file\n")
-                try await home.mustBuild(whole, base: cluster.base)
-                #expect(try await home.explain().executed.contains { $0.contains("mkdir /large") })
+                try await coordinator.mustBuild(whole, base: cluster.base)
+                #expect(try await coordinator.explain().executed.contains { $0.contains("mkdir /large") })
                 try await holder.start()
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
@@ -51,7 +51,7 @@ extension EndToEnd {
         @Test func `patterns and wildcards pull what they select`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["holder", "home"], in: workspace, namespaces: true)
-                let (holder, home) = (try cluster["holder"], try cluster["home"])
+                let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
                 let side = """
                     FROM base AS side
                     RUN mkdir -p /tree/deep /tree/gone && echo a > /tree/deep/a.txt && echo b > /tree/b.txt \\
@@ -59,7 +59,7 @@ extension EndToEnd {
                     RUN rm -r /tree/c.txt /tree/gone && ln /tree/b.txt /tree/d.txt
                     """
                 try await holder.mustBuild(try workspace.context(side), base: cluster.base)
-                try await home.drain([holder])
+                try await coordinator.drain([holder])
                 let copies = [
                     "COPY --from=side --exclude=**/*.bin /tree/ /excluded/", "COPY --from=side /tree/*.txt /wildcard/",
                     "COPY --from=side --parents /tree/deep/*.txt /parents/",
@@ -69,13 +69,13 @@ extension EndToEnd {
                 let all = ["excluded", "wildcard", "parents"].enumerated().map { "COPY --from=s\($0) /\($1) /\($1)" }
                 let context = try workspace.context("\(side)\n\(stages)FROM scratch\n\(all.joined(separator: "\n"))\n")
                 let tree = workspace.path + "/tree"
-                try await home.mustBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
+                try await coordinator.mustBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
                 let files = try await workspace.check(["sh", "-c", "cd \(tree); find . -type f | sort | xargs"])
                 #expect(
                     files == "./excluded/b.txt ./excluded/d.txt ./excluded/deep/a.txt ./parents/tree/deep/a.txt "
                         + "./wildcard/b.txt ./wildcard/d.txt\n")
                 #expect(try workspace.text(of: tree + "/parents/tree/deep/a.txt") == "a\n")
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 #expect(explanation.pulledBytes < Self.smallBytesMax, "\(explanation)")
                 for copy in copies {
                     let vertex = try explanation.vertex(copy)
@@ -88,8 +88,8 @@ extension EndToEnd {
         @Test func `of a context another node gets what its step copies`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["home", "executor"], in: workspace, namespaces: true)
-                let (home, executor) = (try cluster["home"], try cluster["executor"])
-                try await home.drain([home])
+                let (coordinator, executor) = (try cluster["home"], try cluster["executor"])
+                try await coordinator.drain([coordinator])
                 let (large, small) = ("COPY large /large", "COPY small /small")
                 let context = try workspace.context(
                     """
@@ -107,11 +107,11 @@ extension EndToEnd {
                         "mkdir \(context)/large; head -c \(Self.largeBytes) /dev/urandom > \(context)/large/file",
                     ])
                 let tree = workspace.path + "/tree"
-                try await home.mustBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
+                try await coordinator.mustBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
                 #expect(try workspace.text(of: tree + "/small/file") == "text\n")
                 let sum = try await workspace.check(["sha256sum", context + "/large/file"]).prefix(64)
                 #expect(try workspace.text(of: tree + "/sum").prefix(64) == sum)
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 for name in [large, small] { #expect(try explanation.vertex(name).node == "executor") }
                 let vertex = try explanation.vertex(small)
                 #expect(vertex.bytesPulled.flatMap(Int.init) ?? 0 < Self.smallBytesMax, "\(vertex)")
@@ -127,17 +127,17 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(
                     ["holder", "home", "executor"], in: workspace, namespaces: true)
-                let (holder, home, executor) = (try cluster["holder"], try cluster["home"], try cluster["executor"])
+                let (holder, coordinator, executor) = (try cluster["holder"], try cluster["home"], try cluster["executor"])
                 try await holder.mustBuild(try workspace.context(Self.side), base: cluster.base)
-                try await home.drain([holder, home])
+                try await coordinator.drain([holder, coordinator])
 
                 // It ends when the test has seen the bytes come.
                 let copy = "COPY --from=side /large /copy"
                 let gate = "RUN --mount=type=cache,target=/gate while [ ! -e /gate/go ]; do sleep 0.1; done"
                 let context = try workspace.context("\(Self.side)\nFROM base\n\(gate)\n\(copy)\n")
                 let tree = workspace.path + "/tree"
-                let build = try home.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
-                try await eventually("the layer has come early", within: 60, state: { build.errors + home.log }) {
+                let build = try coordinator.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
+                try await eventually("the layer has come early", within: 60, state: { build.errors + coordinator.log }) {
                     guard build.isRunning else { throw HarnessFailure("the build is over: \(build.errors)") }
                     return try await executor.status().counters.layerBytesPrefetched >= Self.largeBytes
                 }
@@ -149,7 +149,7 @@ extension EndToEnd {
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 #expect(FileManager.default.fileExists(atPath: tree + "/copy/file"))
-                let vertex = try await home.explain().vertex(copy)
+                let vertex = try await coordinator.explain().vertex(copy)
                 // All of it came early, from the holder, and counts with the step that read it.
                 let bytes = vertex.bytesPulled.flatMap(Int.init) ?? 0
                 #expect(vertex.node == "executor" && bytes >= Self.largeBytes, "\(vertex)")

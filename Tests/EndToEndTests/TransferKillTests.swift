@@ -22,25 +22,25 @@ extension EndToEnd {
         func `a puller that is killed goes on where it was, and the build elsewhere`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["holder", "home", "puller"], in: workspace)
-                let (home, puller) = (try cluster["home"], try cluster["puller"])
+                let (coordinator, puller) = (try cluster["home"], try cluster["puller"])
                 try await Self.make(at: ["holder"], cluster, workspace)
                 // The home takes no steps while another node does.
-                try await home.drain([cluster["holder"], home])
+                try await coordinator.drain([cluster["holder"], coordinator])
 
                 let tree = workspace.path + "/tree"
-                let build = try Self.startBuild(at: home, cluster, workspace, tree)
+                let build = try Self.startBuild(at: coordinator, cluster, workspace, tree)
                 try await Self.waitForBytes(at: puller, seed: seed, build)
                 try await puller.crash()
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 try await Self.expectSum(tree, workspace)
-                let step = try await home.explain().vertex(Self.sum)
+                let step = try await coordinator.explain().vertex(Self.sum)
                 #expect(step.node == "home" && step.attempts == 2, "\(step)")
 
                 try await puller.start()
                 try await puller.waitForMember("home", "alive")
                 // The puller has to read the layer itself, or one of the others would export what it holds.
-                try await puller.drain([cluster["holder"], home])
+                try await puller.drain([cluster["holder"], coordinator])
                 let again = workspace.path + "/again"
                 let second = try await Self.startBuild(at: puller, cluster, workspace, again, Self.sumAgain).end()
                 #expect(second.status == 0, "\(second.errors)")
@@ -63,15 +63,15 @@ extension EndToEnd {
         func `one of two holders that is killed costs nothing but its share`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["one", "two", "home"], in: workspace)
-                let home = try cluster["home"]
+                let coordinator = try cluster["home"]
                 try await Self.make(at: ["one", "two"], cluster, workspace)
-                try await home.drain([cluster["one"], cluster["two"]])
+                try await coordinator.drain([cluster["one"], cluster["two"]])
 
                 let tree = workspace.path + "/tree"
                 let victim = try cluster[seed % 2 == 0 ? "one" : "two"]
                 let before = try await Self.served(by: ["one", "two"], cluster)
-                let build = try Self.startBuild(at: home, cluster, workspace, tree)
-                try await Self.waitForBytes(at: home, seed: seed, build)
+                let build = try Self.startBuild(at: coordinator, cluster, workspace, tree)
+                try await Self.waitForBytes(at: coordinator, seed: seed, build)
                 // Both work for the same pull.
                 let served = try await Self.served(by: ["one", "two"], cluster)
                 #expect(served[0] > before[0] && served[1] > before[1], "\(before), \(served)")
@@ -79,7 +79,7 @@ extension EndToEnd {
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 try await Self.expectSum(tree, workspace)
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 #expect(explanation.executed.allSatisfy { $0.hasSuffix(Self.sum) }, "\(explanation.executed)")
                 #expect(try explanation.vertex(Self.sum).attempts == 1)
                 #expect(Set(explanation.served.keys) == ["one", "two"], "\(explanation)")
@@ -93,18 +93,18 @@ extension EndToEnd {
         func `with the only holder killed the step runs again elsewhere`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(["holder", "home"], in: workspace)
-                let (holder, home) = (try cluster["holder"], try cluster["home"])
+                let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
                 try await Self.make(at: ["holder"], cluster, workspace)
-                try await home.drain([holder])
+                try await coordinator.drain([holder])
 
                 let tree = workspace.path + "/tree"
-                let build = try Self.startBuild(at: home, cluster, workspace, tree)
-                try await Self.waitForBytes(at: home, seed: seed, build)
+                let build = try Self.startBuild(at: coordinator, cluster, workspace, tree)
+                try await Self.waitForBytes(at: coordinator, seed: seed, build)
                 try await holder.crash()
                 let result = try await build.end()
                 #expect(result.status == 0, "\(result.errors)")
                 try await Self.expectSum(tree, workspace)
-                let explanation = try await home.explain()
+                let explanation = try await coordinator.explain()
                 for name in [Self.large, Self.sum] {
                     let step = try explanation.vertex(name)
                     #expect(step.node == "home" && step.outcome == "executed", "\(step)")

@@ -59,16 +59,16 @@ extension EndToEnd {
                     let missing = parts.filter { !built.errors.contains($0) }
                     #expect(missing.isEmpty, "\(built)")
                 }
-                let home = cluster.nodes[0]
+                let coordinator = cluster.nodes[0]
                 let context = try workspace.context(dockerfile, files)
                 // Leases of peers keep a result for a moment.
                 try await eventually("a pruned result is called so", within: 120) { () async throws -> Bool in
-                    _ = try await home.command(["prune", "--all"])
-                    let quiet = try await home.mustBuild(context, base: cluster.base, ["-q"])
+                    _ = try await coordinator.command(["prune", "--all"])
+                    let quiet = try await coordinator.mustBuild(context, base: cluster.base, ["-q"])
                     #expect(!quiet.errors.contains("Built in"))
-                    return try await home.command(["why", "> /last"]).output.contains("collected or pruned")
+                    return try await coordinator.command(["why", "> /last"]).output.contains("collected or pruned")
                 }
-                #expect(try await home.command(["why", "make"]).errors.contains("RUN true"))
+                #expect(try await coordinator.command(["why", "make"]).errors.contains("RUN true"))
             }
         }
     }

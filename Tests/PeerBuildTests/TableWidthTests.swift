@@ -32,7 +32,7 @@ struct TableWidthTests {
         var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
         (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)
         vertex.candidates = [.with { $0.node = node }, .with { $0.node = node }]
-        (explained.ref, explained.home, explained.vertices, explained.bytesServed) = (id, node, [vertex], [node: 1])
+        (explained.ref, explained.coordinator, explained.vertices, explained.bytesServed) = (id, node, [vertex], [node: 1])
         var (news, usage) = (Peerbuild_V1_NodeUsage(), UsageReport())
         (news.node, news.record.id) = (node, id)
         news.record.description_p = step

@@ -10,11 +10,11 @@ import Testing
     @Test func `whoever leads a build after its home asks the node that has the copy`() throws {
         for number in UInt8(0)..<100 {
             let directory = Digest.of([number])
-            for home in members {
-                let keeper = try #require(ContextPlaces.keeper(of: directory, home: home, among: members))
-                #expect(keeper != home)
+            for coordinator in members {
+                let keeper = try #require(ContextPlaces.keeper(of: directory, coordinator: coordinator, among: members))
+                #expect(keeper != coordinator)
                 // The home's death may be known or not, and a node may have joined.
-                let others = members.filter { $0 != home }
+                let others = members.filter { $0 != coordinator }
                 for known in [others, members, members + [PeerID(rawValue: 8)]] {
                     #expect(ContextPlaces.candidates(for: directory, among: known).contains(keeper))
                 }
@@ -23,6 +23,6 @@ import Testing
     }
 
     @Test func `a node alone gives no copy away`() {
-        #expect(ContextPlaces.keeper(of: Digest.of([1]), home: members[0], among: [members[0]]) == nil)
+        #expect(ContextPlaces.keeper(of: Digest.of([1]), coordinator: members[0], among: [members[0]]) == nil)
     }
 }

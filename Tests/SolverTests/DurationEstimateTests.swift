@@ -67,7 +67,7 @@ import Testing
             let now = MonotonicInstant.zero + .seconds(2 * round)
             var effects = relief.handle(.due(steps, peers: peers), at: now)
             while case .ask(let question) = effects.first {
-                let offers = ((question.asksHome ? [own] : []) + question.peers).map { peer in
+                let offers = ((question.includesCoordinator ? [own] : []) + question.peers).map { peer in
                     var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0, seeksSlots: true)
                     // The first step waits as long here as anywhere.
                     let behind: Double = 99 - (question.step?.outlook?.chainSeconds ?? 99)
@@ -85,7 +85,7 @@ import Testing
         let peers = (1...9).map { PeerID(rawValue: $0) }
         var keepers = EstimateOwners()
         let asked = (0..<2).map { _ in
-            keepers.questions(for: ["make"], home: PeerID(rawValue: 77), peers: peers).map(\.keeper)
+            keepers.questions(for: ["make"], coordinator: PeerID(rawValue: 77), peers: peers).map(\.keeper)
         }
         let keeper = try #require(EstimateOwners.keeper(of: "make", among: peers.reversed()))
         #expect(asked == [[keeper], []])

@@ -7,7 +7,7 @@ import Testing
 /// How a step gets the right to run, or the result of another run.
 @Suite struct ExecutionStateTests {
     private let key = CacheKey(Digest.of([1]))
-    private let home = PeerID(rawValue: 1)
+    private let coordinator = PeerID(rawValue: 1)
     private let peers = (2...6).map { PeerID(rawValue: $0) }
 
     private func record(on holders: PeerID...) -> FoundRecord {
@@ -17,22 +17,22 @@ import Testing
     // MARK: Claims
 
     @Test func `arbiters are asked in the order of their weights, then the step runs without a claim`() {
-        var search = ClaimSearch(key: key, claimant: home)
+        var search = ClaimSearch(key: key, claimant: coordinator)
         var effect = search.handle(.begun(members: peers))
-        var left = [home] + peers
+        var left = [coordinator] + peers
         for _ in 0..<ClaimSearch.attemptsMax {
             let owner = RendezvousHash.owner(of: key.digest, among: left)
             #expect(owner.map { .ask($0) } == effect)
-            if owner != home { left.removeAll { $0 == owner } }
+            if owner != coordinator { left.removeAll { $0 == owner } }
             effect = search.handle(.unanswered(members: peers))
         }
         #expect(effect == .runUnclaimed)
     }
 
     @Test func `a node alone asks itself again when it has turned its own claim away`() {
-        var search = ClaimSearch(key: key, claimant: home)
-        #expect(search.handle(.begun(members: [])) == .ask(home))
-        for _ in 1..<ClaimSearch.attemptsMax { #expect(search.handle(.unanswered(members: [])) == .ask(home)) }
+        var search = ClaimSearch(key: key, claimant: coordinator)
+        #expect(search.handle(.begun(members: [])) == .ask(coordinator))
+        for _ in 1..<ClaimSearch.attemptsMax { #expect(search.handle(.unanswered(members: [])) == .ask(coordinator)) }
         #expect(search.handle(.unanswered(members: [])) == .runUnclaimed)
     }
 

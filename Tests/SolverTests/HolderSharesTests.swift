@@ -4,7 +4,7 @@ import Solver
 import Testing
 
 @Suite struct HolderSharesTests {
-    private static let home = PeerID(rawValue: 1)
+    private static let coordinator = PeerID(rawValue: 1)
 
     private func layer(_ number: UInt8, bytes: Int64 = 1, _ holders: UInt64...) -> HolderShares.Layer {
         HolderShares.Layer(id: Digest.of([number]), bytes: bytes, holders: holders.map(PeerID.init(rawValue:)))
@@ -16,8 +16,8 @@ import Testing
             layer(5, 3),
             layer(6),
         ]
-        let shares = HolderShares.shares(of: layers, home: Self.home)
-        #expect(shares[Self.home] == [layers[0].id, layers[5].id])
+        let shares = HolderShares.shares(of: layers, coordinator: Self.coordinator)
+        #expect(shares[Self.coordinator] == [layers[0].id, layers[5].id])
         #expect(shares[PeerID(rawValue: 2)] == [layers[1].id])
         #expect(shares[PeerID(rawValue: 3)] == [layers[2].id, layers[3].id, layers[4].id])
     }

@@ -71,7 +71,7 @@ import Testing
         world.settle()
         let key = try key(of: "shared")
         world.records[key] = nil
-        world.send(.invalidated([Invalidation(key: key, generation: 5, holder: SolverHarness.home)]))
+        world.send(.invalidated([Invalidation(key: key, generation: 5, holder: SolverHarness.coordinator)]))
         #expect(try build(shared) == ["shared"])
         world.finish("slow")
         #expect(world.fulfilled["old"]?.count == 1)

@@ -8,7 +8,7 @@ import Testing
 
 /// Results that a cache outside the cluster has.
 @Suite struct OfferTests {
-    private static func result(_ name: String) -> VertexResult { SolverHarness.result(name, on: SolverHarness.home) }
+    private static func result(_ name: String) -> VertexResult { SolverHarness.result(name, on: SolverHarness.coordinator) }
 
     /// base → a → b, and a file of b on scratch's stand-in.
     private func graph() throws -> DefinitionGraph {

@@ -5,7 +5,7 @@ import Solver
 import Testing
 
 @Suite struct PlacementQueueTests {
-    private static let home = PeerID(rawValue: 1)
+    private static let coordinator = PeerID(rawValue: 1)
 
     private func peer(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
@@ -13,7 +13,7 @@ import Testing
 
     private func request(
         node: PeerID? = nil, excluding excluded: [PeerID] = [], holders: [PeerID] = [], platform: Platform? = nil,
-        staysHome: Bool = false
+        isCoordinatorOnly: Bool = false
     ) throws -> PlacementRequest {
         var builder = GraphBuilder()
         var world = SolverHarness(seed: 1)
@@ -25,7 +25,7 @@ import Testing
         assignment.node = node
         assignment.excluded = excluded
         var constraints = PlacementConstraints(platform: platform)
-        if staysHome { constraints.coordinator = Self.home }
+        if isCoordinatorOnly { constraints.coordinator = Self.coordinator }
         return PlacementRequest(assignment: assignment, constraints: constraints, segment: ["make"])
     }
 
@@ -39,11 +39,11 @@ import Testing
 
     /// Takes one request to the point where the nodes are known.
     private func orders(
-        _ request: PlacementRequest, home: NodeInfo? = nil, _ peers: [NodeInfo]
+        _ request: PlacementRequest, coordinator: NodeInfo? = nil, _ peers: [NodeInfo]
     ) -> (PlacementQueue, [PlacementQueue.Order]) {
-        var queue = PlacementQueue(home: Self.home)
+        var queue = PlacementQueue(coordinator: Self.coordinator)
         #expect(queue.handle(.requested(placement(1), request)).map(\.order) == [.survey])
-        let orders = queue.handle(.surveyed(placement(1), home: home ?? known(1), peers: peers)).map(\.order)
+        let orders = queue.handle(.surveyed(placement(1), coordinator: coordinator ?? known(1), peers: peers)).map(\.order)
         return (queue, orders)
     }
 
@@ -63,7 +63,7 @@ import Testing
         var (queue, orders) = orders(
             try request(holders: [peer(5)]), (2...6).map { known($0, running: $0 == 6 ? 0 : 2) })
         let question = try question(orders)
-        #expect(question.asksHome && question.peers.count == Placement.askedMax)
+        #expect(question.includesCoordinator && question.peers.count == Placement.askedMax)
         // It holds the input, which takes ten seconds to pull.
         #expect(question.peers.first == peer(5))
         #expect(question.layers.count == 1 && question.primary == 1)
@@ -81,7 +81,7 @@ import Testing
         #expect(first.count == Placement.askedMax + 1 && first.last == holder)
         _ = queue.handle(.offered(placement(1), [offer(first[0].rawValue)]))
         _ = queue.handle(.requested(placement(2), step))
-        orders = queue.handle(.surveyed(placement(2), home: known(1), peers: peers)).map(\.order)
+        orders = queue.handle(.surveyed(placement(2), coordinator: known(1), peers: peers)).map(\.order)
         let second = try question(orders).peers
         #expect(second.suffix(2) == [holder, first[0]])
         // Both are full and lack the input, but the one fetches it anyway.
@@ -91,7 +91,7 @@ import Testing
     }
 
     @Test func `concurrent steps of a build with a shared mount go to one node, unless that node fails them`() throws {
-        var (queue, count) = (PlacementQueue(home: Self.home), 0)
+        var (queue, count) = (PlacementQueue(coordinator: Self.coordinator), 0)
         /// Places a step; a free choice is the node `idle`.
         func place(
             _ name: String, build: String = "b", mount: String = "m", excluding: [PeerID] = [], idle: UInt64
@@ -100,7 +100,7 @@ import Testing
             (step.assignment.vertex.salt, step.sharedMounts, step.step) = (name, [mount], SlotRequest(build: build))
             count += 1
             _ = queue.handle(.requested(placement(count), step))
-            var effects = queue.handle(.surveyed(placement(count), home: known(1), peers: [known(2), known(3)]))
+            var effects = queue.handle(.surveyed(placement(count), coordinator: known(1), peers: [known(2), known(3)]))
             if case .ask = effects.first?.order { effects = queue.handle(.offered(placement(count), [offer(idle)])) }
             let decision = try decision(effects)
             return "\(decision.node.rawValue)\(decision.isPinned ? " pinned" : "")"
@@ -122,11 +122,11 @@ import Testing
         let effects = queue.handle(.offered(placement(1), [offer(1, running: 2), offer(2)]))
         #expect(effects.map(\.placement) == [placement(1), placement(2)])
         #expect(effects.last?.order == .survey)
-        _ = queue.handle(.surveyed(placement(2), home: known(1), peers: [known(2)]))
+        _ = queue.handle(.surveyed(placement(2), coordinator: known(1), peers: [known(2)]))
         // The peer's own word does not count the vertex that is on its way.
         let second = try decision(queue.handle(.offered(placement(2), [offer(1, running: 1), offer(2)])))
         #expect(second.candidates.map(\.candidate.running) == [1, 1])
-        #expect(second.node == Self.home)
+        #expect(second.node == Self.coordinator)
     }
 
     @Test func `a segment stays where it began, unless that node failed it or is gone`() throws {
@@ -138,7 +138,7 @@ import Testing
     }
 
     @Test func `strained nodes are asked when no well one offers, and the best silent one is tried last`() throws {
-        var (queue, first) = orders(try request(excluding: [Self.home]), [known(2, .strained), known(3)])
+        var (queue, first) = orders(try request(excluding: [Self.coordinator]), [known(2, .strained), known(3)])
         #expect(try question(first).peers == [peer(3)])
         let second = queue.handle(.offered(placement(1), [])).map(\.order)
         #expect(try question(second).peers == [peer(2)])
@@ -151,18 +151,18 @@ import Testing
         var other = known(4)
         other.platforms = [Platform(os: "linux", architecture: "arm64")]
         let wanted = try request(platform: Platform(os: "linux", architecture: "amd64"))
-        var home = emulator(at: Self.home)
-        home.capabilities = NodeCapabilities(emulators: ["amd64"])
-        let question = try question(orders(wanted, home: home, [known(2, .draining), suspect, other]).1)
+        var coordinator = emulator(at: Self.coordinator)
+        coordinator.capabilities = NodeCapabilities(emulators: ["amd64"])
+        let question = try question(orders(wanted, coordinator: coordinator, [known(2, .draining), suspect, other]).1)
         // No native node is available, so the emulator is used.
-        #expect(question.asksHome && question.peers.isEmpty)
-        let found = try self.question(orders(wanted, home: home, [known(5)]).1)
-        #expect(!found.asksHome && found.peers == [peer(5)])
+        #expect(question.includesCoordinator && question.peers.isEmpty)
+        let found = try self.question(orders(wanted, coordinator: coordinator, [known(5)]).1)
+        #expect(!found.includesCoordinator && found.peers == [peer(5)])
     }
 
     @Test func `a segment leaves a home that drains`() throws {
-        let asked = try question(orders(try request(node: Self.home), home: known(1, .draining), [known(2)]).1)
-        #expect(!asked.asksHome && asked.peers == [peer(2)])
+        let asked = try question(orders(try request(node: Self.coordinator), coordinator: known(1, .draining), [known(2)]).1)
+        #expect(!asked.includesCoordinator && asked.peers == [peer(2)])
     }
 
     private func emulator(at peer: PeerID) -> NodeInfo {
@@ -170,15 +170,15 @@ import Testing
     }
 
     @Test func `when all nodes have failed a vertex there is no decision`() throws {
-        let orders = orders(try request(excluding: [Self.home, peer(2)]), [known(2)]).1
+        let orders = orders(try request(excluding: [Self.coordinator, peer(2)]), [known(2)]).1
         #expect(orders == [.settle(nil)])
     }
 
     @Test func `work that stays at home needs no question`() throws {
-        let wanted = try request(node: peer(2), staysHome: true)
-        let first = orders(wanted, home: known(1, .draining), [known(2)]).1
-        #expect(first == [.settle(PlacementDecision(node: Self.home, constraints: wanted.constraints))])
-        #expect(orders(try request(excluding: [Self.home], staysHome: true), [known(2)]).1 == [.settle(nil)])
+        let wanted = try request(node: peer(2), isCoordinatorOnly: true)
+        let first = orders(wanted, coordinator: known(1, .draining), [known(2)]).1
+        #expect(first == [.settle(PlacementDecision(node: Self.coordinator, constraints: wanted.constraints))])
+        #expect(orders(try request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.settle(nil)])
     }
 
     @Test func `a suspect node is asked when it is the only one that qualifies`() throws {
@@ -188,7 +188,7 @@ import Testing
         (suspect.isSuspect, suspect.labels) = (true, ["gpu": "yes"])
         let asked = try question(orders(wanted, [known(2), suspect]).1)
         #expect(asked.peers == [peer(3)])
-        #expect(!asked.asksHome)
+        #expect(!asked.includesCoordinator)
     }
 
     @Test(arguments: UInt64(0)..<200)
@@ -215,8 +215,8 @@ import Testing
         ]
         let suitable = Set((tiers.first { !$0.isEmpty } ?? []).map(\.peer))
         let chosen: [PeerID] =
-            switch try #require(orders(wanted, home: nodes[0], Array(nodes.dropFirst())).1.first) {
-            case .ask(let question): question.peers + (question.asksHome ? [Self.home] : [])
+            switch try #require(orders(wanted, coordinator: nodes[0], Array(nodes.dropFirst())).1.first) {
+            case .ask(let question): question.peers + (question.includesCoordinator ? [Self.coordinator] : [])
             case .settle(let decision): decision.map { [$0.node] } ?? []
             case .survey: []
             }
@@ -226,13 +226,13 @@ import Testing
 
     @Test func `a vertex that comes back from a node that has none ends the process`() async {
         await #expect(processExitsWith: .failure) {
-            var queue = PlacementQueue(home: PeerID(rawValue: 1))
+            var queue = PlacementQueue(coordinator: PeerID(rawValue: 1))
             _ = queue.handle(.ended(on: PeerID(rawValue: 2)))
         }
     }
 
     @Test func `an offer from outside is priced by what steps took and how fast downloads were`() {
-        var queue = PlacementQueue(home: Self.home)
+        var queue = PlacementQueue(coordinator: Self.coordinator)
         let offer = RemoteCacheHit(place: "cache", bytes: 40_000_000)
         #expect(queue.priced(offer, step: "RUN make 1") == offer)
         _ = queue.handle(.ran("RUN make 2", seconds: 3))

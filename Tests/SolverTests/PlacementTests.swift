@@ -5,7 +5,7 @@ import Testing
 
 @Suite struct PlacementTests {
     private let key = Digest.of([1])
-    private let home = PeerID(rawValue: 1)
+    private let coordinator = PeerID(rawValue: 1)
 
     private func node(
         _ id: UInt64, slots: Int = 4, running: Int = 0, queued: Int = 0, pull: Int64 = 0, holds: Bool = false
@@ -16,7 +16,7 @@ import Testing
     }
 
     private func best(_ candidates: [Candidate], seconds: Double = 2) -> UInt64? {
-        Placement.rank(candidates, runSeconds: seconds, home: home, key: key).first?.candidate.peer.rawValue
+        Placement.rank(candidates, runSeconds: seconds, coordinator: coordinator, key: key).first?.candidate.peer.rawValue
     }
 
     @Test func `equal idle nodes: the home node, which has the client`() {
@@ -54,7 +54,7 @@ import Testing
         let first = best(candidates)
         #expect(best(candidates.reversed()) == first)
         let winners = (0..<60).map { byte in
-            Placement.rank(candidates, runSeconds: 1, home: home, key: Digest.of([UInt8(byte)])).first?.candidate.peer
+            Placement.rank(candidates, runSeconds: 1, coordinator: coordinator, key: Digest.of([UInt8(byte)])).first?.candidate.peer
         }
         #expect(Set(winners).count == 3)
     }

@@ -8,7 +8,7 @@ import Solver
 ///
 /// It answers effects until nothing is left to do, in an order that a seed chooses.
 struct SolverHarness {
-    static let home = PeerID(rawValue: 1)
+    static let coordinator = PeerID(rawValue: 1)
     static let peers = (1...3).map { PeerID(rawValue: UInt64($0)) }
 
     var solver = Solver()
@@ -135,7 +135,7 @@ struct SolverHarness {
         guard let vertex = solver.vertex(id) else { return }
         let key = CacheKeyDerivation.sourceKey(kind: "test", identity: [vertex.name + (contents[vertex.name] ?? "")])
         let isLocal = vertex.name.hasPrefix("local://")
-        send(.sourceKeyed(id, key, result: isLocal ? Self.result(vertex.name, on: Self.home) : nil))
+        send(.sourceKeyed(id, key, result: isLocal ? Self.result(vertex.name, on: Self.coordinator) : nil))
     }
 
     private mutating func run(_ assignment: Assignment) {

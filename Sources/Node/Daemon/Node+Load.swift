@@ -36,7 +36,7 @@ extension Node {
         record.slots = UInt16(clamping: executing.slots.count)
         record.running = UInt16(clamping: load.running)
         record.queued = UInt16(clamping: load.queued)
-        record.unplaced = UnplacedSteps(home.unplacedSteps)
+        record.unplaced = UnplacedSteps(coordinator.unplacedSteps)
         record.cpuBusy = sample.cpuBusy
         record.memoryFree = sample.memoryFree
         record.diskFree = sample.diskFree

@@ -52,7 +52,7 @@ extension Node {
         if usage.id.hasPrefix(RepositoryStore.namePrefix) {
             return await executing.repositories.store.remove(usage.id)
         }
-        if usage.isMutable { return await home.local.remove(usage.id) }
+        if usage.isMutable { return await coordinator.local.remove(usage.id) }
         if usage.id.hasPrefix(Self.pullPrefix), let layer = Digest(hex: usage.id.dropFirst(Self.pullPrefix.count)) {
             return try await BlockingThread.run { [pulls = stores.snapshots.partialPulls] in pulls.remove(layer) }
         }
@@ -117,7 +117,7 @@ extension Node {
 
     /// Those layers that no build of this node awaits, and no snapshot, transfer or promise needs.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
-        let awaited = await home.solver.awaitedHere
+        let awaited = await coordinator.solver.awaitedHere
         return layers.filter {
             !stores.snapshots.isNeeded($0) && !executing.records.isLeased($0) && !awaited.contains($0)
         }

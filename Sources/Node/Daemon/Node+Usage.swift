@@ -32,9 +32,9 @@ extension Node: LocalCache {
 
     package func diskUsage() async throws -> DiskUsageReport {
         let keepers = try await layerKeepers()
-        let contexts = await home.local.usage()
+        let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
-        let awaited = await home.solver.awaitedHere
+        let awaited = await coordinator.solver.awaitedHere
         // A large store takes a while: nobody else waits for it.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.versions

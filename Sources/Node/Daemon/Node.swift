@@ -33,7 +33,7 @@ package final class Node: Sendable {
     let registry: RegistryClient
     let steps: ContainerExecutor
     let executing: ExecutionParts
-    let home: Coordinator
+    let coordinator: Coordinator
     /// Builds of this node's clients, which its client API begins.
     package let builds: BuildController
     /// Records of the cluster's builds.
@@ -72,14 +72,14 @@ package final class Node: Sendable {
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
-        home = try Coordinator(
+        coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
             placementTimeout: settings.placementTimeout,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
             logger: logger)
         builds = BuildController(
-            home: home, name: settings.name, worker: Self.worker(settings, id: root.selfID)
+            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
         ) { [listing = DeviceListing(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
@@ -89,7 +89,7 @@ package final class Node: Sendable {
         history = try Self.history(
             settings, root.stores, executing, namesNodes: givesSecrets, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
-            stores: root.stores, peers: peers, executing: executing, home: home, history: history.server,
+            stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
             live: peers.liveNode(root.stores, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
@@ -126,7 +126,7 @@ package final class Node: Sendable {
             root: stores.root + "/history",
             limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
         store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
-        let own = OwnHome(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
+        let own = LocalCoordinator(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
             let use = blobs.use()
@@ -156,7 +156,7 @@ package final class Node: Sendable {
     private func listen() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
-        await executing.records.invalidations.start { [weak solver = home.solver] in await solver?.invalidated($0) }
+        await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
         live.show(self)
         if let damage = root.recordsDamage { executing.integrity.note(.records, damage) }
         builds.audience.fulfil(live)
@@ -190,7 +190,7 @@ package final class Node: Sendable {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
             group.addTask { await self.watchLoad() }
-            group.addTask { await self.home.scout.run() }
+            group.addTask { await self.coordinator.scout.run() }
             group.addTask { await self.keepAccounts() }
             group.addTask { await self.executing.disk.run() }
             group.addTask { await self.peers.keys.run() }
@@ -217,7 +217,7 @@ package final class Node: Sendable {
         steps.shutdown()
         stores.snapshots.sweeper.finish()
         registry.shutdown()
-        home.downloads.shutdown()
+        coordinator.downloads.shutdown()
     }
 
     /// Takes nodes on this node's links as seeds, beside those that it was given.
@@ -258,6 +258,6 @@ package final class Node: Sendable {
         await executing.records.invalidations.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
         await executing.board.nodeLost(peer)
-        await home.solver.nodeLost(peer, hasLeft: change.kind == .left)
+        await coordinator.solver.nodeLost(peer, hasLeft: change.kind == .left)
     }
 }

@@ -48,7 +48,7 @@ struct PeerServer: Sendable {
     private let calls = PeerCallLog()
 
     init(
-        stores: NodeStores, peers: PeerParts, executing: ExecutionParts, home: Coordinator, history: HistoryServer,
+        stores: NodeStores, peers: PeerParts, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
         live: LiveNode, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
@@ -59,9 +59,9 @@ struct PeerServer: Sendable {
         self.executing = executing
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,
-            clients: { [solver = home.solver] asker in await solver.session(of: asker) })
-        (exports, sessions, contents) = (home.exports, home.sessions, home.contents)
-        (copies, times) = (home.copies, home.times)
+            clients: { [solver = coordinator.solver] asker in await solver.session(of: asker) })
+        (exports, sessions, contents) = (coordinator.exports, coordinator.sessions, coordinator.contents)
+        (copies, times) = (coordinator.copies, coordinator.times)
         self.history = history
         scope = BuildScope(build: "", spans: spans)
         self.live = live

@@ -8,7 +8,7 @@ package struct BuildStory: Sendable, Hashable {
         package var reference: String
         /// For people; empty when the request gives no hint.
         package var name: String
-        package var home = ""
+        package var coordinator = ""
         /// Nanoseconds since 1970.
         package var started: Int64
         package var ended: Int64?
@@ -33,7 +33,7 @@ package struct BuildStory: Sendable, Hashable {
         package var line: ItemLine {
             var line = ItemLine("b/\(reference)")
             line.add("name", name)
-            line.add("home", home)
+            line.add("home", coordinator)
             line.add("start", time: started)
             line.add("end", time: ended)
             line.add("error", error)

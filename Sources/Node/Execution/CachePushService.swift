@@ -88,11 +88,11 @@ package struct CachePushService: Sendable {
         guard message.layers.count <= Self.layersMax else {
             throw PeerCallError.malformed("\(message.layers.count) layers for a cache")
         }
-        let home = PeerID(rawValue: message.home)
+        let coordinator = PeerID(rawValue: message.coordinator)
         return CachePush.Request(
             build: message.build, cache: CacheOption(type: message.type, attributes: message.attributes),
-            layers: try message.layers.map(PeerMessage.layer), holders: [home],
-            session: message.hasSession_p ? RemoteSession(asker: message.build, home: home, dialer: dialer) : nil)
+            layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
+            session: message.hasSession_p ? RemoteSession(asker: message.build, coordinator: coordinator, dialer: dialer) : nil)
     }
 
     /// Has a peer write layers that it holds.
@@ -108,7 +108,7 @@ package struct CachePushService: Sendable {
                 Peerbuild_Peer_V1_CachePushRequest.with {
                     $0.build = request.build
                     $0.traceparent = BuildScope.traceparent
-                    $0.home = dialer.selfID.rawValue
+                    $0.coordinator = dialer.selfID.rawValue
                     $0.hasSession_p = request.session != nil
                     $0.type = request.cache.type
                     $0.attributes = request.cache.attributes

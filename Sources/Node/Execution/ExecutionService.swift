@@ -83,8 +83,8 @@ package struct ExecutionService: Sendable {
 
     private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async -> (any StepSession)? {
         guard request.hasSession_p else { return nil }
-        let (asker, home) = (request.build, PeerID(rawValue: request.home))
-        guard home == dialer.selfID else { return RemoteSession(asker: asker, home: home, dialer: dialer) }
+        let (asker, coordinator) = (request.build, PeerID(rawValue: request.coordinator))
+        guard coordinator == dialer.selfID else { return RemoteSession(asker: asker, coordinator: coordinator, dialer: dialer) }
         // A peer that waits for a run of this node may do so for one of this node's own builds.
         return await clients(asker)
     }
@@ -131,7 +131,7 @@ package struct ExecutionService: Sendable {
         let operation = try Pb_Op(serializedBytes: request.operation)
         try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
         return StepRequest(
-            asker: request.build, build: request.group, home: PeerID(rawValue: request.home),
+            asker: request.build, build: request.group, coordinator: PeerID(rawValue: request.coordinator),
             operation: operation,
             resources: request.resources.isEmpty ? nil : try Pb_LinuxResources(serializedBytes: request.resources),
             name: request.name, key: CacheKey(try PeerMessage.digest(request.key)),

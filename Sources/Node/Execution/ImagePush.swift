@@ -51,7 +51,7 @@ package struct ImagePush: Sendable {
         /// Which of the client's exporters it is.
         package var index = 0
         /// The node that has the client, if it is not this one.
-        var home: PeerID?
+        var coordinator: PeerID?
 
         package init(
             build: BuildID, items: [Item], attributes: [String: String], metadata: [String: [UInt8]],

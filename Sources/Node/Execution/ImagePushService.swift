@@ -87,15 +87,15 @@ package struct ImagePushService: Sendable {
         _ request: ImagePush.Request, _ progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
         for draft in request.items.flatMap(\.statements) {
-            guard try await push.fetcher.fetchBlob(draft.predicate, first: request.home) else {
+            guard try await push.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
                 throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
             }
         }
         if request.exporter == "image" { return try await push.run(request, progress: progress) }
-        guard let exportToClient, let trees, let home = request.home else {
+        guard let exportToClient, let trees, let coordinator = request.coordinator else {
             throw PeerCallError.malformed("an export of type \(request.exporter), which this node does not send")
         }
-        let client = RemoteClient(build: request.build, home: home, dialer: dialer, trees: trees)
+        let client = RemoteClient(build: request.build, coordinator: coordinator, dialer: dialer, trees: trees)
         return try await exportToClient(request, client, progress)
     }
 
@@ -116,11 +116,11 @@ package struct ImagePushService: Sendable {
         }
         let session =
             message.hasSession_p
-            ? RemoteSession(asker: message.build, home: PeerID(rawValue: message.home), dialer: dialer) : nil
+            ? RemoteSession(asker: message.build, coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
         var request = ImagePush.Request(
             build: message.build, items: items, attributes: message.attributes,
             metadata: metadata, isMultiPlatform: message.platforms, session: session)
-        request.home = PeerID(rawValue: message.home)
+        request.coordinator = PeerID(rawValue: message.coordinator)
         if !message.exporter.isEmpty { request.exporter = message.exporter }
         request.index = Int(message.index)
         return request
@@ -157,7 +157,7 @@ package struct ImagePushService: Sendable {
         .with {
             $0.build = request.build
             $0.traceparent = BuildScope.traceparent
-            $0.home = dialer.selfID.rawValue
+            $0.coordinator = dialer.selfID.rawValue
             $0.hasSession_p = request.session != nil
             $0.attributes = request.attributes
             $0.metadata = request.metadata.mapValues { Data($0) }

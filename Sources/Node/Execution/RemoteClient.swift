@@ -14,14 +14,14 @@ final class RemoteClient: ClientSession {
     let id: String
     let sharedKey = ""
     private let services: RemoteSession
-    private let home: PeerID
+    private let coordinator: PeerID
     private let dialer: any PeerDialer
     private let trees: any TreeSender
 
-    init(build: BuildID, home: PeerID, dialer: any PeerDialer, trees: any TreeSender) {
+    init(build: BuildID, coordinator: PeerID, dialer: any PeerDialer, trees: any TreeSender) {
         id = build
-        services = RemoteSession(asker: build, home: home, dialer: dialer)
-        self.home = home
+        services = RemoteSession(asker: build, coordinator: coordinator, dialer: dialer)
+        self.coordinator = coordinator
         self.dialer = dialer
         self.trees = trees
     }
@@ -71,7 +71,7 @@ final class RemoteClient: ClientSession {
         _ ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask, _ metadata: [String: String],
         _ body: @escaping @Sendable (RemoteOutput) async throws -> Void
     ) async throws {
-        let stream = try await dialer.open(.session, to: home)
+        let stream = try await dialer.open(.session, to: coordinator)
         try await withTaskCancellationHandler {
             defer { stream.reset() }
             try await stream.send(
@@ -101,7 +101,7 @@ final class RemoteClient: ClientSession {
 
     // MARK: What only the home node has
 
-    private struct AtHomeOnly: ClientFault, CustomStringConvertible {
+    private struct CoordinatorOnlyError: ClientFault, CustomStringConvertible {
         var description: String { "only the home node of a build can read its client's files" }
     }
 
@@ -109,30 +109,30 @@ final class RemoteClient: ClientSession {
 
     func receiveDirectory(
         _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
-    ) async throws -> DirectoryChanges { throw AtHomeOnly() }
+    ) async throws -> DirectoryChanges { throw CoordinatorOnlyError() }
 
     func relayDirectory(
         exporter index: Int, metadata: [String: String], from sender: any ByteDuplex
-    ) async throws { throw AtHomeOnly() }
+    ) async throws { throw CoordinatorOnlyError() }
 
     func openUpload(path: String, _ body: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
-        throw AtHomeOnly()
+        throw CoordinatorOnlyError()
     }
 
     func contentStore(_ store: String) -> any SessionContentStore { NoStore() }
     func waitUntilClosed() async {}
 
     private struct NoStore: SessionContentStore {
-        func size(of digest: Digest) async throws -> Int64? { throw AtHomeOnly() }
+        func size(of digest: Digest) async throws -> Int64? { throw CoordinatorOnlyError() }
 
         func read(
             _ digest: Digest, from offset: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
-        ) async throws { throw AtHomeOnly() }
+        ) async throws { throw CoordinatorOnlyError() }
 
         func write(
             _ digest: Digest, size: Int64, name: String,
             _ body: @escaping @Sendable (any ByteSink) async throws -> Void
-        ) async throws { throw AtHomeOnly() }
+        ) async throws { throw CoordinatorOnlyError() }
     }
 }
 

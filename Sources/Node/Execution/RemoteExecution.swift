@@ -36,7 +36,7 @@ package struct RemoteExecution: Sendable {
     ) async throws -> Bool {
         let request = Peerbuild_Peer_V1_ExecuteRequest.with {
             $0.build = execution.asker
-            $0.home = execution.home.rawValue
+            $0.coordinator = execution.coordinator.rawValue
             $0.key = Data(execution.key.digest.bytes)
             $0.hasSession_p = execution.session != nil
         }
@@ -97,7 +97,7 @@ package struct RemoteExecution: Sendable {
         try .with {
             $0.build = execution.asker
             $0.group = execution.build
-            $0.home = execution.home.rawValue
+            $0.coordinator = execution.coordinator.rawValue
             $0.operation = try execution.operation.serializedBytes()
             $0.name = execution.name
             $0.key = Data(execution.key.digest.bytes)

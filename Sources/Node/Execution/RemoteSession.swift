@@ -13,13 +13,13 @@ final class RemoteSession: StepSession {
     private static let answerLimit = Duration.seconds(130)
 
     private let asker: String
-    private let home: PeerID
+    private let coordinator: PeerID
     private let dialer: any PeerDialer
 
     /// `asker` is what the home node finds the clients by: a vertex that it gave away, or a build.
-    init(asker: String, home: PeerID, dialer: any PeerDialer) {
+    init(asker: String, coordinator: PeerID, dialer: any PeerDialer) {
         self.asker = asker
-        self.home = home
+        self.coordinator = coordinator
         self.dialer = dialer
     }
 
@@ -50,7 +50,7 @@ final class RemoteSession: StepSession {
     }
 
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
-        let stream = try await dialer.open(.session, to: home)
+        let stream = try await dialer.open(.session, to: coordinator)
         try await stream.send(
             Peerbuild_Peer_V1_SessionRequest.with {
                 $0.build = asker
@@ -62,11 +62,11 @@ final class RemoteSession: StepSession {
     private func ask(
         _ fill: @escaping @Sendable (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
-        let (dialer, home, asker) = (dialer, home, asker)
+        let (dialer, coordinator, asker) = (dialer, coordinator, asker)
         let reply = try await withTimeLimit(
-            Self.answerLimit, orThrow: PeerCallError.timedOut(service: PeerService.session.rawValue, home)
+            Self.answerLimit, orThrow: PeerCallError.timedOut(service: PeerService.session.rawValue, coordinator)
         ) {
-            let stream = try await dialer.open(.session, to: home)
+            let stream = try await dialer.open(.session, to: coordinator)
             return try await withTaskCancellationHandler {
                 defer { stream.reset() }
                 var request = Peerbuild_Peer_V1_SessionRequest()

@@ -12,7 +12,7 @@ package struct StepRequest: Sendable {
     var asker: String
     /// The build that it runs for first, by which nodes share out their slots and know a build that ignores the cache.
     var build: BuildID
-    var home: PeerID
+    var coordinator: PeerID
     var operation: Pb_Op
     var resources: Pb_LinuxResources?
     var name: String
@@ -53,14 +53,14 @@ package struct StepRequest: Sendable {
     package var constraints = PlacementConstraints()
 
     package init(
-        asker: String, build: BuildID, home: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
+        asker: String, build: BuildID, coordinator: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
         key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input], entitlements: Set<String>,
         session: (any StepSession)?, ignoresCache: Bool, priority: Slots.Priority, prefetch: [SnapshotSelection] = [],
         isDebuggable: Bool = false
     ) {
         self.asker = asker
         self.build = build
-        self.home = home
+        self.coordinator = coordinator
         self.operation = operation
         self.resources = resources
         self.name = name

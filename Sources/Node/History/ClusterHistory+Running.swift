@@ -12,7 +12,7 @@ extension ClusterHistory: ClusterBuilds {
         return await peers.change(.stopOrphans(reference: reference)) || wereHere
     }
 
-    package func otherHomes() async -> [(id: String, address: String)] {
+    package func otherCoordinators() async -> [(id: String, address: String)] {
         own.namesNodes ? await peers.clientAddresses() : []
     }
 

@@ -30,7 +30,7 @@ package final class ClusterHistory: BuildHistory {
 
     let store: HistoryStore
     let peers: HistoryPeers
-    let own: OwnHome
+    let own: LocalCoordinator
     private let list: ClusterOutlines
     private let copyTurns = Mutex(CopyTurns())
     private let readDocument: DocumentReader
@@ -40,7 +40,7 @@ package final class ClusterHistory: BuildHistory {
 
     /// `readDocument` gets the manifests of exported images, wherever in the cluster they were made.
     package init(
-        store: HistoryStore, own: OwnHome, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
+        store: HistoryStore, own: LocalCoordinator, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
         readDocument: @escaping DocumentReader
     ) {
         self.store = store

@@ -16,7 +16,7 @@ struct HistoryPeers: Sendable {
     /// What a build leaves behind at most; its log is what is long, and a build's own log is bounded far below.
     static let copyBytesMax: Int64 = 256 << 20
     /// Nodes that are asked where they listen for clients, and addresses that count of each.
-    static let homesMax = 8
+    static let coordinatorsMax = 8
 
     let dialer: any PeerDialer
     let logger: Logger
@@ -120,9 +120,9 @@ struct HistoryPeers: Sendable {
             try await stream.send(HistoryRequest.entries([reference]).encoded())
             return try await Self.entries(on: stream, atMost: 1)
         }
-        let home = answers.first { $0.answer.contains { $0.created == created && $0.completed == nil } }
-        guard let home else { throw PeerCallError.ended }
-        let stream = try await dialer.open(.history, to: home.peer)
+        let coordinator = answers.first { $0.answer.contains { $0.created == created && $0.completed == nil } }
+        guard let coordinator else { throw PeerCallError.ended }
+        let stream = try await dialer.open(.history, to: coordinator.peer)
         try await withTaskCancellationHandler {
             defer { stream.reset() }
             try await stream.send(HistoryRequest.follow(reference: reference, created: created).encoded())
@@ -138,11 +138,11 @@ struct HistoryPeers: Sendable {
 
     /// Where some nodes in service listen for clients; each call chooses others, so that builds spread.
     func clientAddresses() async -> [(id: String, address: String)] {
-        let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.homesMax))
+        let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.coordinatorsMax))
         let answers = await askAll(members) { _, stream -> [String] in
             try await stream.send(HistoryRequest.addresses.encoded())
             var addresses: [String] = []
-            while addresses.count < Self.homesMax, let bytes = try await stream.receive() {
+            while addresses.count < Self.coordinatorsMax, let bytes = try await stream.receive() {
                 addresses.append(String(decoding: bytes.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self))
             }
             return addresses

@@ -11,7 +11,7 @@ package struct HistoryServer: Sendable {
     static let silenceLimit = Duration.seconds(30)
 
     let store: HistoryStore
-    let own: OwnHome
+    let own: LocalCoordinator
 
     /// Serves one request.
     ///

@@ -53,7 +53,7 @@ struct ExplainCommand: AsyncParsableCommand {
         let table = TextTable.format(
             ["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows,
             yielding: [.below("CANDIDATES"), attemptsYield], columns: columns)
-        return ["build \(response.ref), home \(response.home)", sums]
+        return ["build \(response.ref), home \(response.coordinator)", sums]
             .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }
 

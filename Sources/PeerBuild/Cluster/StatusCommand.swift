@@ -139,7 +139,7 @@ struct StatusReport: Codable, Hashable {
         }
         builds = response.builds.map {
             Build(
-                ref: $0.ref, home: $0.home, vertices: $0.vertices, completed: $0.completed, cached: $0.cached,
+                ref: $0.ref, home: $0.coordinator, vertices: $0.vertices, completed: $0.completed, cached: $0.cached,
                 running: $0.running, started: $0.started)
         }
         counters = Counters(response.counters)

@@ -10,8 +10,8 @@ package enum ContextPlaces {
     package static let askedMax = 3
 
     /// The node that gets the copy of `home`; nil when there is no other.
-    package static func keeper(of directory: Digest, home: PeerID, among members: [PeerID]) -> PeerID? {
-        RendezvousHash.ranked(members.filter { $0 != home }, for: directory).first
+    package static func keeper(of directory: Digest, coordinator: PeerID, among members: [PeerID]) -> PeerID? {
+        RendezvousHash.ranked(members.filter { $0 != coordinator }, for: directory).first
     }
 
     /// The nodes that may have a copy, the likeliest first; the asking one may be among them.

@@ -23,14 +23,14 @@ package struct EstimateOwners: Sendable {
 
     /// The other nodes to ask for these coarse names, as far as they were not asked for before.
     package mutating func questions(
-        for names: [String], home: PeerID, peers: [PeerID]
+        for names: [String], coordinator: PeerID, peers: [PeerID]
     ) -> [(keeper: PeerID, names: [String])] {
         guard !peers.isEmpty else { return [] }
         if asked.count >= RunTimeEstimates.namesMax { asked = [] }
-        let members = peers + [home]
+        let members = peers + [coordinator]
         var questions: [PeerID: [String]] = [:]
         for name in names.filter({ !asked.contains($0) }).prefix(Self.namesMax) {
-            guard let keeper = Self.keeper(of: name, among: members), keeper != home,
+            guard let keeper = Self.keeper(of: name, among: members), keeper != coordinator,
                 questions[keeper] != nil || questions.count < Self.keepersMax, asked.insert(name).inserted
             else { continue }
             questions[keeper, default: []].append(name)

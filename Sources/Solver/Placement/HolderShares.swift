@@ -21,13 +21,13 @@ package enum HolderShares {
     ///
     /// What the home node has it sends itself, and what nobody has it has to get. The rest goes to the holder that has
     /// the least to send so far.
-    package static func shares(of layers: [Layer], home: PeerID) -> [PeerID: [Digest]] {
+    package static func shares(of layers: [Layer], coordinator: PeerID) -> [PeerID: [Digest]] {
         var shares: [PeerID: [Digest]] = [:]
         var bytes: [PeerID: Int64] = [:]
         for layer in layers {
             let holder =
-                layer.holders.contains(home)
-                ? home : layer.holders.min { (bytes[$0] ?? 0, $0) < (bytes[$1] ?? 0, $1) } ?? home
+                layer.holders.contains(coordinator)
+                ? coordinator : layer.holders.min { (bytes[$0] ?? 0, $0) < (bytes[$1] ?? 0, $1) } ?? coordinator
             shares[holder, default: []].append(layer.id)
             bytes[holder, default: 0] &+= max(0, layer.bytes)
         }

@@ -126,7 +126,7 @@ package enum Placement {
     /// Ties go to the holder of the primary input, then to the home node, which has the client, then by rendezvous hash
     /// of the segment's key, so that equal work of different homes meets.
     package static func rank(
-        _ candidates: [Candidate], runSeconds: Double, isSmall: Bool = false, home: PeerID, key: Digest,
+        _ candidates: [Candidate], runSeconds: Double, isSmall: Bool = false, coordinator: PeerID, key: Digest,
         best count: Int = .max
     ) -> [RankedCandidate] {
         let ranked = candidates.map { rank($0, runSeconds: runSeconds, isSmall: isSmall) }
@@ -137,7 +137,7 @@ package enum Placement {
             let score = ranked[index].scoreSeconds
             let place = (
                 score <= best + tieSeconds ? best : score,
-                (candidate.holdsPrimaryInput ? 0 : 2) + (candidate.peer == home ? 0 : 1),
+                (candidate.holdsPrimaryInput ? 0 : 2) + (candidate.peer == coordinator ? 0 : 1),
                 ~RendezvousHash.weight(of: candidate.peer, for: key), candidate.peer
             )
             let position = first.lastIndex { $0.place < place }.map { $0 + 1 } ?? 0

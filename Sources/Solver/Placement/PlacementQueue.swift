@@ -54,7 +54,7 @@ package struct PlacementDecision: Hashable, Sendable {
 
 /// What a few nodes are asked at once: their load, and how much of these layers they lack.
 package struct PlacementQuestion: Hashable, Sendable {
-    package var asksHome: Bool
+    package var includesCoordinator: Bool
     /// Other nodes to ask, the most promising first.
     package var peers: [PeerID]
     /// The layers that have to be on the executor, each once.
@@ -75,7 +75,7 @@ package struct PlacementQueue: Sendable {
         /// A segment needs a node.
         case requested(PlacementID, PlacementRequest)
         /// The nodes that are there now: this one, and the members that answer.
-        case surveyed(PlacementID, home: NodeInfo, peers: [NodeInfo])
+        case surveyed(PlacementID, coordinator: NodeInfo, peers: [NodeInfo])
         /// The offers that came in time.
         case offered(PlacementID, [Candidate])
         /// A placed vertex came back from its node.
@@ -100,7 +100,7 @@ package struct PlacementQueue: Sendable {
         package var order: Order
     }
 
-    private let home: PeerID
+    private let coordinator: PeerID
     private var estimates = RunTimeEstimates()
     /// Of registries and caches.
     private var downloads = DownloadRate()
@@ -114,7 +114,7 @@ package struct PlacementQueue: Sendable {
     /// The choice for the first in line, once it is known which nodes are there.
     private var search: PlacementSearch?
 
-    package init(home: PeerID) { self.home = home }
+    package init(coordinator: PeerID) { self.coordinator = coordinator }
 
     /// Takes what happened and returns what the placements need next, each at most one thing.
     package mutating func handle(_ event: Event) -> [Effect] {
@@ -124,9 +124,9 @@ package struct PlacementQueue: Sendable {
             newest = id
             line.append((id, request))
             return line.count == 1 ? begin() : []
-        case .surveyed(let id, let home, let peers):
-            precondition(home.peer == self.home, "\(home.peer) answers for the home node \(self.home)")
-            return choose(for: id, home, peers)
+        case .surveyed(let id, let coordinator, let peers):
+            precondition(coordinator.peer == self.coordinator, "\(coordinator.peer) answers for the home node \(self.coordinator)")
+            return choose(for: id, coordinator, peers)
         case .offered(let id, let candidates):
             _ = turn(of: id)
             guard let order = search?.offered(candidates, outstanding) else {
@@ -187,13 +187,13 @@ package struct PlacementQueue: Sendable {
     /// Begins with the first in line.
     private func begin() -> [Effect] { line.first.map { [Effect(placement: $0.id, order: .survey)] } ?? [] }
 
-    private mutating func choose(for id: PlacementID, _ home: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {
+    private mutating func choose(for id: PlacementID, _ coordinator: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {
         var request = turn(of: id)
         request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) was told twice which nodes are there")
         let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.coarse($1)) }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
-        var choice = PlacementSearch(request, home: home, peers: peers, receivers: near, runSeconds: seconds)
+        var choice = PlacementSearch(request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)
         let order = choice.begin(outstanding)
         search = choice
         return follow(order, for: id)

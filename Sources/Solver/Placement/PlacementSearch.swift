@@ -12,7 +12,7 @@ struct PlacementSearch: Sendable {
     private let assignment: Assignment
     private let constraints: PlacementConstraints
     private let step: SlotRequest?
-    private let home: PeerID
+    private let coordinator: PeerID
     /// Peers that may have the segment.
     private let peers: [NodeInfo]
     private let receivers: [PeerID]
@@ -30,15 +30,15 @@ struct PlacementSearch: Sendable {
     private var silent: PeerID?
 
     /// `receivers` have a step of this home with the same primary input.
-    init(_ request: PlacementRequest, home: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
+    init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
         assignment = request.assignment
         step = request.step
-        self.home = home.peer
+        self.coordinator = coordinator.peer
         self.receivers = receivers
         self.runSeconds = runSeconds
-        let constraints = request.constraints.resolved(among: [home] + peers)
+        let constraints = request.constraints.resolved(among: [coordinator] + peers)
         self.constraints = constraints
-        let own = constraints.isSatisfied(by: home) ? [home] : []
+        let own = constraints.isSatisfied(by: coordinator) ? [coordinator] : []
         // A draining home is asked again after all others: its steps would end with it.
         let begun = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
             .flatMap { $0.standing < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
@@ -115,14 +115,14 @@ struct PlacementSearch: Sendable {
         let members = peers.filter { group.contains($0.peer) }
         var best = rank(members.map(estimate), best: Placement.askedMax).map(\.candidate.peer)
         let holders = rank(members.compactMap(holding), best: Self.holdersMax).map(\.candidate.peer)
-        for peer in holders + receivers where peer != home && group.contains(peer) && !best.contains(peer) {
+        for peer in holders + receivers where peer != coordinator && group.contains(peer) && !best.contains(peer) {
             best.append(peer)
         }
         let question = PlacementQuestion(
-            asksHome: group.contains(home), peers: best, layers: layers,
+            includesCoordinator: group.contains(coordinator), peers: best, layers: layers,
             primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step)
         silent = silent ?? question.peers.first
-        asked = Set(question.peers + (question.asksHome ? [home] : []))
+        asked = Set(question.peers + (question.includesCoordinator ? [coordinator] : []))
         return .ask(question)
     }
 
@@ -149,7 +149,7 @@ struct PlacementSearch: Sendable {
 
     private func rank(_ candidates: [Candidate], best count: Int = .max) -> [RankedCandidate] {
         Placement.rank(
-            candidates, runSeconds: runSeconds, isSmall: step?.outlook?.isSmall == true, home: home,
+            candidates, runSeconds: runSeconds, isSmall: step?.outlook?.isSmall == true, coordinator: coordinator,
             key: assignment.key.digest, best: count)
     }
 }

@@ -171,12 +171,12 @@ package struct RebalancePolicy: Sendable {
         compared = comparison.next(of: steps, beside: nodes, at: now)
         guard let (step, asked) = compared else { return [] }
         let question = PlacementQuestion(
-            asksHome: true, peers: asked.map(\.peer), layers: step.layers, primary: 0,
+            includesCoordinator: true, peers: asked.map(\.peer), layers: step.layers, primary: 0,
             step: SlotRequest(build: "", outlook: step.outlook))
         return [.ask(question)]
     }
 
     private func question(_ nodes: [NodeInfo], _ layers: [LayerDescriptor]) -> Effect {
-        .ask(PlacementQuestion(asksHome: false, peers: nodes.map(\.peer), layers: layers, primary: 0))
+        .ask(PlacementQuestion(includesCoordinator: false, peers: nodes.map(\.peer), layers: layers, primary: 0))
     }
 }

@@ -83,7 +83,7 @@ final class BuildAudit {
     func note(removalOf layers: Set<Int>, at node: SimulatedNode) {
         world.outcome.layersCollected += layers.count
         let read = node.executor.runs.flatMap { $0.first.assignment.inputs.flatMap(\.chain.layers) }
-        let awaited = node.home.solver.awaitedResults.filter { $0.holders.contains(node.id) }.flatMap(\.layers)
+        let awaited = node.coordinator.solver.awaitedResults.filter { $0.holders.contains(node.id) }.flatMap(\.layers)
         for layer in read + awaited where layers.contains(layer.number) {
             violate("collected: node \(node.number) removes layer \(layer.number), which it needs")
         }
@@ -105,8 +105,8 @@ final class BuildAudit {
         }
     }
 
-    func note(deathOf home: SimulatedNode) {
-        for node in world.nodes where node.slots.waiting.contains(where: { $0.first.home == home.id }) {
+    func note(deathOf coordinator: SimulatedNode) {
+        for node in world.nodes where node.slots.waiting.contains(where: { $0.first.coordinator == coordinator.id }) {
             misledUntil[node.id] = world.now + BuildNetwork.noticeTimeMax
         }
     }
@@ -155,7 +155,7 @@ final class BuildAudit {
     func conclude() {
         guard world.open == 0 else { return violate("ends: \(world.open) builds have no end") }
         for node in world.nodes where node.isUp {
-            guard !node.home.isEmpty || !node.executor.runs.isEmpty || node.claims.arbiter.heldCount > 0 else {
+            guard !node.coordinator.isEmpty || !node.executor.runs.isEmpty || node.claims.arbiter.heldCount > 0 else {
                 continue
             }
             violate("ends: node \(node.number) keeps vertices, runs or claims after the last build")

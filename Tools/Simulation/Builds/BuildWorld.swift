@@ -86,7 +86,7 @@ final class BuildWorld {
         every(BuildAudit.period) { self.audit.lookForIdleSlots() }
         // Leases matter only where something is collected.
         if faults.contains(where: { $0.fault == .fill }) {
-            every(SimulatedStore.renewalPeriod) { for node in self.nodes where node.isUp { node.home.keepResults() } }
+            every(SimulatedStore.renewalPeriod) { for node in self.nodes where node.isUp { node.coordinator.keepResults() } }
         }
         let end = MonotonicInstant.zero + .seconds(secondsMax)
         while let (at, happening) = heap.next(), at < end {
@@ -111,8 +111,8 @@ final class BuildWorld {
     private func recallEarlierBuilds() {
         var random = SplitMix64(seed: ~settings.seed)
         for build in workload.builds {
-            let home = nodes[random.below(nodes.count)].home
-            for (name, seconds) in workload.earlierRun(of: build, &random) { home.learn(name, seconds: seconds) }
+            let coordinator = nodes[random.below(nodes.count)].coordinator
+            for (name, seconds) in workload.earlierRun(of: build, &random) { coordinator.learn(name, seconds: seconds) }
         }
     }
 
@@ -120,7 +120,7 @@ final class BuildWorld {
     private func submit(_ build: BuildWorkload.Build) {
         let living = nodes.filter { $0.isUp && $0.drain == nil }
         guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
-        living[random.below(living.count)].home.begin(build)
+        living[random.below(living.count)].coordinator.begin(build)
     }
 
     func ended(_ build: BuildWorkload.Build) {
@@ -165,8 +165,8 @@ final class BuildWorld {
         node.disturb(for: nil)
         audit.note(deathOf: node)
         node.executor.vanish()
-        for build in node.home.builds { after(.seconds(1)) { self.submit(build) } }
-        node.home.builds = []
+        for build in node.coordinator.builds { after(.seconds(1)) { self.submit(build) } }
+        node.coordinator.builds = []
         changeMembers([node])
     }
 

@@ -27,7 +27,7 @@ final class SimulatedDrain {
 
     private func look() {
         var sight = DrainState.Sight()
-        (sight.builds, sight.steps) = (node.home.builds.count, node.executor.stepCount)
+        (sight.builds, sight.steps) = (node.coordinator.builds.count, node.executor.stepCount)
         (sight.made, sight.hasTakers, sight.isCopying) = (node.store.made, !takers.isEmpty, isCopying)
         for order in course.orders(for: sight, after: world.now - began) {
             switch order {

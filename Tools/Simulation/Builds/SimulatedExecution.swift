@@ -23,7 +23,7 @@ final class SimulatedExecution {
     let assignment: Assignment
     let cost: BuildWorkload.Cost
     let build: BuildID
-    let home: PeerID
+    let coordinator: PeerID
     /// Nodes that it must not be given back for; nil when it has to stay.
     let shunned: [PeerID]?
     var outlook: DurationEstimate?
@@ -35,11 +35,11 @@ final class SimulatedExecution {
     /// The run that it waits for, here or at another node, and its number in that run's audience.
     var seat: (run: SimulatedRun, number: Int)?
 
-    init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, home: PeerID, shunned: [PeerID]?) {
+    init(_ assignment: Assignment, cost: BuildWorkload.Cost, build: BuildID, coordinator: PeerID, shunned: [PeerID]?) {
         self.assignment = assignment
         self.cost = cost
         self.build = build
-        self.home = home
+        self.coordinator = coordinator
         self.shunned = shunned
     }
 }

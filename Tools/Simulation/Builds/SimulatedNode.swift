@@ -9,7 +9,7 @@ final class SimulatedNode {
     unowned let world: BuildWorld
     let id: PeerID
     private let slotCount: Int
-    private(set) lazy var home = SimulatedHome(self)
+    private(set) lazy var coordinator = SimulatedCoordinator(self)
     private(set) lazy var executor = SimulatedExecutor(self)
     private(set) lazy var slots = SimulatedSlots(self)
     let claims = SimulatedClaims()
@@ -79,7 +79,7 @@ final class SimulatedNode {
                 known.remove(at: place)
                 for run in executor.runs where run.arbiter == other.id { run.arbiter = nil }
                 claims.arbiter.nodeLost(other.id)
-                home.tell(.nodeLost(other.id))
+                coordinator.tell(.nodeLost(other.id))
             }
         }
         executor.tellArbiters()
@@ -105,7 +105,7 @@ final class SimulatedNode {
     func offers(
         _ question: PlacementQuestion, isWaiting: Bool, within limit: Duration, then: @escaping ([Candidate]) -> Void
     ) {
-        let asked = question.asksHome ? [id] + question.peers : question.peers
+        let asked = question.includesCoordinator ? [id] + question.peers : question.peers
         world.network.ask(
             asked, for: self, within: limit,
             { [world] other in

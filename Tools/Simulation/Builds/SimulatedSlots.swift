@@ -47,7 +47,7 @@ final class SimulatedSlots {
         decide(
             .requested(
                 run.number,
-                SlotRequest(build: execution.build, isFromPeer: execution.home != node.id, outlook: execution.outlook)))
+                SlotRequest(build: execution.build, isFromPeer: execution.coordinator != node.id, outlook: execution.outlook)))
         if !isScouting { scoutLater() }
     }
 

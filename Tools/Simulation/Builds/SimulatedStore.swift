@@ -204,7 +204,7 @@ final class SimulatedStore {
     /// Only the newest layer of a tree is marked as used: the plan has to keep what that was made from.
     private func usage() -> [CacheUsage] {
         let trees = node.executor.runs.flatMap { $0.first.assignment.inputs.map(\.chain.layers) }
-        let awaited = node.home.solver.awaitedResults.filter { $0.holders.contains(node.id) }.map(\.layers)
+        let awaited = node.coordinator.solver.awaitedResults.filter { $0.holders.contains(node.id) }.map(\.layers)
         let used = Set((trees + awaited).compactMap { $0.last(where: holds)?.number })
         return layers.sorted { $0.key < $1.key }.map { number, held in
             let layer = world.layers[number]

@@ -19,7 +19,7 @@ struct BuildMigration: Sendable {
     private static let answerLimit = Duration.seconds(5)
 
     let reference: String
-    let home: NodeConnection
+    let coordinator: NodeConnection
     /// The addresses that the user has named.
     let given: [NodeAddress]
     let tls: NodeConnection.TLS?
@@ -43,7 +43,7 @@ struct BuildMigration: Sendable {
                     (error as? BuildFailure)?.isCancelledByCommand != true,
                     !StandardOutput.hasBegun.load(ordering: .relaxed)
                 else { throw error }
-                throw HandedOver(from: home.address, to: to)
+                throw HandedOver(from: coordinator.address, to: to)
             }
         }
     }
@@ -51,7 +51,7 @@ struct BuildMigration: Sendable {
     private final class Choice: Sendable { let address = Mutex<NodeAddress?>(nil) }
 
     private func leaveWhenWanted(_ next: Choice) async throws {
-        let client = Peerbuild_V1_Builds.Client(wrapping: home.client)
+        let client = Peerbuild_V1_Builds.Client(wrapping: coordinator.client)
         var request = Peerbuild_V1_HandOverRequest()
         request.ref = reference
         while true {
@@ -74,13 +74,13 @@ struct BuildMigration: Sendable {
 
     /// The first node that takes builds: of those that the user has named, behind the home's own address, or of `named`.
     private func taker(among named: [Peerbuild_V1_HandOverResponse.Node]) async -> NodeAddress? {
-        for address in BuildRun.turns(after: home.address, in: given) + [home.address]
+        for address in BuildRun.turns(after: coordinator.address, in: given) + [coordinator.address]
         where await worker(at: address) != nil {
             return address
         }
         for node in named {
             guard let address = try? NodeAddress(parsing: node.address) else { continue }
-            switch (address, home.address) {
+            switch (address, coordinator.address) {
             // The same path or port on this machine may be another cluster's.
             case (.unix, .unix), (.tcp, .tcp): if await worker(at: address) == node.id { return address }
             // A user who has named a socket has not agreed to secrets on the network.

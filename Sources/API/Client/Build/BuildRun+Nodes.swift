@@ -54,7 +54,7 @@ extension BuildRun {
                         }
                         run.failover = failover
                         if request.detachment != nil { run.traits.append("detached") }
-                        let handover = BuildMigration(reference: reference, home: connection, given: addresses, tls: tls)
+                        let handover = BuildMigration(reference: reference, coordinator: connection, given: addresses, tls: tls)
                         do {
                             var outcome = try await handover.during { [run] in try await run.run(report) }
                             if wantsReport { outcome.report = await connection.report(of: reference) }

@@ -21,7 +21,7 @@ extension NodeConnection {
         (request.ref, options.timeout) = (reference, Self.reportLimit)
         guard let response = try? await cluster.explain(request, options: options) else { return nil }
         var report = BuildSummary.Report(
-            home: response.home, slots: Int(response.homeSlots), nodes: Int(response.nodes),
+            coordinator: response.coordinator, slots: Int(response.coordinatorSlots), nodes: Int(response.nodes),
             peerBytes: Int64(clamping: response.bytesPulled), registryBytes: Int64(clamping: response.registryBytes))
         for vertex in response.vertices {
             report.steps[vertex.digest] = .init(node: vertex.node, outcome: vertex.outcome, seconds: vertex.seconds)

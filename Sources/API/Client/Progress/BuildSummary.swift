@@ -11,7 +11,7 @@ package struct BuildSummary: Sendable {
             var seconds: Double
         }
 
-        var home = ""
+        var coordinator = ""
         /// Steps that the home runs at once, and live nodes; 0 from an older node.
         var slots = 0
         var nodes = 0
@@ -123,8 +123,8 @@ package struct BuildSummary: Sendable {
 
     /// The same steps, each as long as it was, in the slots of the home node; the rest of the build stays as it was.
     private static func alone(_ runs: [Run], seconds: Double, _ report: Report) -> String {
-        guard runs.contains(where: { report.steps[$0.vertex.digest]?.node != report.home }) else {
-            return "the same: all ran at \(report.home)"
+        guard runs.contains(where: { report.steps[$0.vertex.digest]?.node != report.coordinator }) else {
+            return "the same: all ran at \(report.coordinator)"
         }
         var slots = [Double](repeating: 0, count: min(report.slots, runs.count))
         var ends: [String: Double] = [:]
@@ -144,6 +144,6 @@ package struct BuildSummary: Sendable {
         }
         let estimate = max(0, seconds - Double(busy) / 1e9) + (slots.max() ?? 0)
         let ratio = String(format: "%.1f", estimate / max(seconds, 0.001))
-        return "about \(time(estimate)) at \(report.home) with \(count(report.slots, "slot")), \(ratio) times as long"
+        return "about \(time(estimate)) at \(report.coordinator) with \(count(report.slots, "slot")), \(ratio) times as long"
     }
 }

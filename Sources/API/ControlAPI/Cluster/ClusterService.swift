@@ -49,10 +49,10 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         }
         let members = await cluster.members()
         return .with { response in
-            response.homeSlots = UInt32(clamping: members.first(where: \.isSelf)?.slots ?? 0)
+            response.coordinatorSlots = UInt32(clamping: members.first(where: \.isSelf)?.slots ?? 0)
             response.nodes = UInt32(clamping: members.count { $0.state == "alive" || $0.state == "suspect" })
             response.ref = report.reference
-            response.home = report.home
+            response.coordinator = report.coordinator
             response.vertices = report.vertices.map { Self.message($0, of: report) }
             let moved = report.moved
             response.bytesPulled = UInt64(clamping: moved.pulled)
@@ -186,7 +186,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     private static func message(_ build: BuildView) -> Peerbuild_V1_RunningBuild {
         .with {
             $0.ref = build.reference
-            $0.home = build.home
+            $0.coordinator = build.coordinator
             $0.vertices = UInt32(clamping: build.vertices)
             $0.completed = UInt32(clamping: build.completed)
             $0.cached = UInt32(clamping: build.cached)

@@ -223,7 +223,7 @@ package nonisolated struct Peerbuild_V1_RunningBuild: Sendable {
 
   package var ref: String = String()
 
-  package var home: String = String()
+  package var coordinator: String = String()
 
   package var vertices: UInt32 = 0
 
@@ -553,7 +553,7 @@ package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
 
   package var ref: String = String()
 
-  package var home: String = String()
+  package var coordinator: String = String()
 
   package var vertices: [Peerbuild_V1_VertexReport] = []
 
@@ -577,7 +577,7 @@ package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
   package var bytesServed: Dictionary<String,UInt64> = [:]
 
   /// Steps that the home node runs at once, and the live nodes of its cluster.
-  package var homeSlots: UInt32 = 0
+  package var coordinatorSlots: UInt32 = 0
 
   package var nodes: UInt32 = 0
 
@@ -1148,7 +1148,7 @@ nonisolated extension Peerbuild_V1_Gossip: SwiftProtobuf.Message, SwiftProtobuf.
 
 nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RunningBuild"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}home\0\u{1}vertices\0\u{1}completed\0\u{1}cached\0\u{1}running\0\u{1}started\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{5}coordinator\0home\0\u{1}vertices\0\u{1}completed\0\u{1}cached\0\u{1}running\0\u{1}started\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1157,7 +1157,7 @@ nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftPro
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.ref) }()
-      case 2: try { try decoder.decodeSingularStringField(value: &self.home) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.coordinator) }()
       case 3: try { try decoder.decodeSingularUInt32Field(value: &self.vertices) }()
       case 4: try { try decoder.decodeSingularUInt32Field(value: &self.completed) }()
       case 5: try { try decoder.decodeSingularUInt32Field(value: &self.cached) }()
@@ -1172,8 +1172,8 @@ nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftPro
     if !self.ref.isEmpty {
       try visitor.visitSingularStringField(value: self.ref, fieldNumber: 1)
     }
-    if !self.home.isEmpty {
-      try visitor.visitSingularStringField(value: self.home, fieldNumber: 2)
+    if !self.coordinator.isEmpty {
+      try visitor.visitSingularStringField(value: self.coordinator, fieldNumber: 2)
     }
     if self.vertices != 0 {
       try visitor.visitSingularUInt32Field(value: self.vertices, fieldNumber: 3)
@@ -1195,7 +1195,7 @@ nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftPro
 
   package static func ==(lhs: Peerbuild_V1_RunningBuild, rhs: Peerbuild_V1_RunningBuild) -> Bool {
     if lhs.ref != rhs.ref {return false}
-    if lhs.home != rhs.home {return false}
+    if lhs.coordinator != rhs.coordinator {return false}
     if lhs.vertices != rhs.vertices {return false}
     if lhs.completed != rhs.completed {return false}
     if lhs.cached != rhs.cached {return false}
@@ -1789,7 +1789,7 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
 
 nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExplainResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}home\0\u{1}vertices\0\u{3}bytes_pulled\0\u{1}executed\0\u{1}cached\0\u{4}6bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0\u{4}K\u{1}home_slots\0\u{1}nodes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{5}coordinator\0home\0\u{1}vertices\0\u{3}bytes_pulled\0\u{1}executed\0\u{1}cached\0\u{4}6bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0\u{6}K\u{1}coordinator_slots\0homeSlots\0\u{1}nodes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1798,7 +1798,7 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.ref) }()
-      case 2: try { try decoder.decodeSingularStringField(value: &self.home) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.coordinator) }()
       case 3: try { try decoder.decodeRepeatedMessageField(value: &self.vertices) }()
       case 4: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPulled) }()
       case 5: try { try decoder.decodeSingularUInt32Field(value: &self.executed) }()
@@ -1809,7 +1809,7 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
       case 63: try { try decoder.decodeSingularUInt64Field(value: &self.registryBytes) }()
       case 64: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPrefetched) }()
       case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &self.bytesServed) }()
-      case 140: try { try decoder.decodeSingularUInt32Field(value: &self.homeSlots) }()
+      case 140: try { try decoder.decodeSingularUInt32Field(value: &self.coordinatorSlots) }()
       case 141: try { try decoder.decodeSingularUInt32Field(value: &self.nodes) }()
       default: break
       }
@@ -1820,8 +1820,8 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
     if !self.ref.isEmpty {
       try visitor.visitSingularStringField(value: self.ref, fieldNumber: 1)
     }
-    if !self.home.isEmpty {
-      try visitor.visitSingularStringField(value: self.home, fieldNumber: 2)
+    if !self.coordinator.isEmpty {
+      try visitor.visitSingularStringField(value: self.coordinator, fieldNumber: 2)
     }
     if !self.vertices.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.vertices, fieldNumber: 3)
@@ -1853,8 +1853,8 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
     if !self.bytesServed.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: self.bytesServed, fieldNumber: 65)
     }
-    if self.homeSlots != 0 {
-      try visitor.visitSingularUInt32Field(value: self.homeSlots, fieldNumber: 140)
+    if self.coordinatorSlots != 0 {
+      try visitor.visitSingularUInt32Field(value: self.coordinatorSlots, fieldNumber: 140)
     }
     if self.nodes != 0 {
       try visitor.visitSingularUInt32Field(value: self.nodes, fieldNumber: 141)
@@ -1864,7 +1864,7 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
 
   package static func ==(lhs: Peerbuild_V1_ExplainResponse, rhs: Peerbuild_V1_ExplainResponse) -> Bool {
     if lhs.ref != rhs.ref {return false}
-    if lhs.home != rhs.home {return false}
+    if lhs.coordinator != rhs.coordinator {return false}
     if lhs.vertices != rhs.vertices {return false}
     if lhs.bytesPulled != rhs.bytesPulled {return false}
     if lhs.executed != rhs.executed {return false}
@@ -1875,7 +1875,7 @@ nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, Swift
     if lhs.registryBytes != rhs.registryBytes {return false}
     if lhs.bytesPrefetched != rhs.bytesPrefetched {return false}
     if lhs.bytesServed != rhs.bytesServed {return false}
-    if lhs.homeSlots != rhs.homeSlots {return false}
+    if lhs.coordinatorSlots != rhs.coordinatorSlots {return false}
     if lhs.nodes != rhs.nodes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true

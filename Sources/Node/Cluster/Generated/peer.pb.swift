@@ -692,9 +692,9 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._build = newValue}
   }
 
-  package var home: UInt64 {
-    get {_storage._home}
-    set {_uniqueStorage()._home = newValue}
+  package var coordinator: UInt64 {
+    get {_storage._coordinator}
+    set {_uniqueStorage()._coordinator = newValue}
   }
 
   /// Empty: join the run of the key, if the node has one.
@@ -1309,7 +1309,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
 
   package var build: String = String()
 
-  package var home: UInt64 = 0
+  package var coordinator: UInt64 = 0
 
   package var hasSession_p: Bool = false
 
@@ -1483,7 +1483,7 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
 
   package var build: String = String()
 
-  package var home: UInt64 = 0
+  package var coordinator: UInt64 = 0
 
   package var hasSession_p: Bool = false
 
@@ -2971,11 +2971,11 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
-    var _home: UInt64 = 0
+    var _coordinator: UInt64 = 0
     var _operation: Data = Data()
     var _name: String = String()
     var _key: Data = Data()
@@ -3012,7 +3012,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
 
     init(copying source: _StorageClass) {
       _build = source._build
-      _home = source._home
+      _coordinator = source._coordinator
       _operation = source._operation
       _name = source._name
       _key = source._key
@@ -3057,7 +3057,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         // enabled. https://github.com/apple/swift-protobuf/issues/1034
         switch fieldNumber {
         case 1: try { try decoder.decodeSingularStringField(value: &_storage._build) }()
-        case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._home) }()
+        case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._coordinator) }()
         case 3: try { try decoder.decodeSingularBytesField(value: &_storage._operation) }()
         case 4: try { try decoder.decodeSingularStringField(value: &_storage._name) }()
         case 5: try { try decoder.decodeSingularBytesField(value: &_storage._key) }()
@@ -3098,8 +3098,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._build.isEmpty {
         try visitor.visitSingularStringField(value: _storage._build, fieldNumber: 1)
       }
-      if _storage._home != 0 {
-        try visitor.visitSingularFixed64Field(value: _storage._home, fieldNumber: 2)
+      if _storage._coordinator != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._coordinator, fieldNumber: 2)
       }
       if !_storage._operation.isEmpty {
         try visitor.visitSingularBytesField(value: _storage._operation, fieldNumber: 3)
@@ -3186,7 +3186,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         let _storage = _args.0
         let rhs_storage = _args.1
         if _storage._build != rhs_storage._build {return false}
-        if _storage._home != rhs_storage._home {return false}
+        if _storage._coordinator != rhs_storage._coordinator {return false}
         if _storage._operation != rhs_storage._operation {return false}
         if _storage._name != rhs_storage._name {return false}
         if _storage._key != rhs_storage._key {return false}
@@ -4057,7 +4057,7 @@ nonisolated extension Peerbuild_Peer_V1_PullRequest: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{2}o\u{1}traceparent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{2}o\u{1}traceparent\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4066,7 +4066,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
-      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.home) }()
+      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
       case 4: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
       case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: &self.metadata) }()
@@ -4084,8 +4084,8 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     if !self.build.isEmpty {
       try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
     }
-    if self.home != 0 {
-      try visitor.visitSingularFixed64Field(value: self.home, fieldNumber: 2)
+    if self.coordinator != 0 {
+      try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
     }
     if self.hasSession_p != false {
       try visitor.visitSingularBoolField(value: self.hasSession_p, fieldNumber: 3)
@@ -4116,7 +4116,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
 
   package static func ==(lhs: Peerbuild_Peer_V1_ExportRequest, rhs: Peerbuild_Peer_V1_ExportRequest) -> Bool {
     if lhs.build != rhs.build {return false}
-    if lhs.home != rhs.home {return false}
+    if lhs.coordinator != rhs.coordinator {return false}
     if lhs.hasSession_p != rhs.hasSession_p {return false}
     if lhs.attributes != rhs.attributes {return false}
     if lhs.metadata != rhs.metadata {return false}
@@ -4425,7 +4425,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent.Done: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".CachePushRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}home\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0\u{2}r\u{1}traceparent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0\u{2}r\u{1}traceparent\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4434,7 +4434,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
-      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.home) }()
+      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.type) }()
       case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
@@ -4449,8 +4449,8 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
     if !self.build.isEmpty {
       try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
     }
-    if self.home != 0 {
-      try visitor.visitSingularFixed64Field(value: self.home, fieldNumber: 2)
+    if self.coordinator != 0 {
+      try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
     }
     if self.hasSession_p != false {
       try visitor.visitSingularBoolField(value: self.hasSession_p, fieldNumber: 3)
@@ -4472,7 +4472,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
 
   package static func ==(lhs: Peerbuild_Peer_V1_CachePushRequest, rhs: Peerbuild_Peer_V1_CachePushRequest) -> Bool {
     if lhs.build != rhs.build {return false}
-    if lhs.home != rhs.home {return false}
+    if lhs.coordinator != rhs.coordinator {return false}
     if lhs.hasSession_p != rhs.hasSession_p {return false}
     if lhs.type != rhs.type {return false}
     if lhs.attributes != rhs.attributes {return false}

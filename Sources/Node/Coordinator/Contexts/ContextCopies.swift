@@ -76,7 +76,7 @@ package final class ContextCopies: Sendable {
     /// Has another node take a copy of a directory's tree now.
     func give(_ layer: LayerDescriptor, of directory: Digest) async {
         let members = dialer.livePeers.map(\.id)
-        guard let keeper = ContextPlaces.keeper(of: directory, home: dialer.selfID, among: members) else { return }
+        guard let keeper = ContextPlaces.keeper(of: directory, coordinator: dialer.selfID, among: members) else { return }
         do {
             _ = try await ask(.keep(directory: directory, layer), keeper)
         } catch {
@@ -178,7 +178,7 @@ package final class ContextCopies: Sendable {
         }
     }
 
-    private func pull(_ layer: LayerDescriptor, from home: PeerID) async throws {
+    private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {
         let room = MachineSampler.diskFree(at: snapshots.root).map { Int64(clamping: $0) / Self.roomPart }
         guard snapshots.contains(layer.id) || layer.bytes <= room ?? .max else {
             throw VertexFailure("there is no room for a copy of \(layer.bytes) bytes")
@@ -192,7 +192,7 @@ package final class ContextCopies: Sendable {
         defer { state.withLock { $0.pulls -= 1 } }
         let held = LayerPins(snapshots)
         defer { held.release() }
-        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [home])
+        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [coordinator])
         _ = try await fetcher.forCopies.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
     }
 

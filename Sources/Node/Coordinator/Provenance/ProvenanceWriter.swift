@@ -157,7 +157,7 @@ struct ProvenanceWriter: Sendable {
             platform: node.platforms.first ?? .host, dockerfileVersion: DockerfileBuild.version)
         run.added = node.provenanceFields
         run.compatibilityVersion = build.request.compatibility.rawValue
-        let report = build.progress.report(reference: build.request.reference, home: "", name: { _ in "" })
+        let report = build.progress.report(reference: build.request.reference, coordinator: "", name: { _ in "" })
         for vertex in report.vertices {
             guard let digest = Digest(vertex.digest) else { continue }
             run.places[digest] = BuildRun.Place(node: vertex.node, outcome: vertex.outcome.rawValue)

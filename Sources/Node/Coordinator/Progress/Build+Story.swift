@@ -15,7 +15,7 @@ extension Build {
         var summary = BuildStory.Summary(
             reference: request.reference, attributes: request.attributes,
             imageNames: request.exporters.compactMap { $0.attributes["name"] }, started: progress.started)
-        summary.home = node.dialer.name(of: node.dialer.selfID)
+        summary.coordinator = node.dialer.name(of: node.dialer.selfID)
         return progress.story(summary)
     }
 

@@ -28,13 +28,13 @@ package final class BuildController: BuildBackend {
     package var worker: WorkerDescription {
         var worker = description
         worker.devices = devices()
-        worker.platforms += home.placer.platforms.filter { !description.platforms.contains($0) }
+        worker.platforms += coordinator.placer.platforms.filter { !description.platforms.contains($0) }
         return worker
     }
 
     private let description: WorkerDescription
     private let devices: @Sendable () -> [WorkerDescription.Device]
-    private let home: Coordinator
+    private let coordinator: Coordinator
     /// What this node is called in reports.
     private let name: String
     private let state = Mutex(State())
@@ -44,14 +44,14 @@ package final class BuildController: BuildBackend {
     /// `name` is what this node is called; `worker` describes the node to clients, and `devices` are those that its steps
     /// may have now.
     package init(
-        home: Coordinator, name: String, worker: WorkerDescription,
+        coordinator: Coordinator, name: String, worker: WorkerDescription,
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
     ) {
         var described = worker
         described.dockerfileVersion = DockerfileBuild.version
         description = described
         self.devices = devices
-        self.home = home
+        self.coordinator = coordinator
         self.name = name
     }
 
@@ -62,16 +62,16 @@ package final class BuildController: BuildBackend {
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         // A node's devices are for steps, if the client of the build agrees.
         for name in request.entitlements.sorted()
-        where name != "device" && !name.hasPrefix("device=") && !home.placer.isAllowed(name) {
+        where name != "device" && !name.hasPrefix("device=") && !coordinator.placer.isAllowed(name) {
             var constraints = PlacementConstraints()
             constraints.entitlements = NodeCapabilities.entitlementNames.filter { $0 == name }
-            let reason = await home.placer.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            let reason = await coordinator.placer.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
         let terms = try BuildLimits(options: request.attributes)
-        let build = Build(request, node: home) { [weak self] build in self?.ended(build) }
+        let build = Build(request, node: coordinator) { [weak self] build in self?.ended(build) }
         if build.isShown, let link = try? await audience.outcome?.get().link(to: request.reference) {
             build.progress.keep(link: link)
         }
@@ -87,13 +87,13 @@ package final class BuildController: BuildBackend {
         }
         guard isNew else { throw BuildError("build \(request.reference) is running already") }
         let imports = build.open(request.cacheImports)
-        await home.solver.begin(
+        await coordinator.solver.begin(
             request.reference,
             SolverShell.Client(
                 session: request.session, entitlements: request.entitlements, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
                 firstRuns: StepPlaces(options: request.attributes), terms: terms, traits: request.client,
-                link: build.link, copies: request.client.hasOtherNodes ? home.resultCopies(request.reference) : nil,
+                link: build.link, copies: request.client.hasOtherNodes ? coordinator.resultCopies(request.reference) : nil,
                 crashes: crashes(of: build)))
         if let timeout = terms.timeout { stop(build, after: timeout) }
         return build
@@ -101,7 +101,7 @@ package final class BuildController: BuildBackend {
 
     private func crashes(of build: Build) -> StepCrashes {
         let client = build.request.client
-        return StepCrashes(coordinator: home.dialer.selfID, earlier: client.crashes) {
+        return StepCrashes(coordinator: coordinator.dialer.selfID, earlier: client.crashes) {
             [log = build.progress.log] attempt, counts in
             guard client.hasOtherNodes else { return }
             let status = StatusProgress(
@@ -113,7 +113,7 @@ package final class BuildController: BuildBackend {
 
     /// Fails the build when it has run for `timeout`, at this node and at its earlier coordinators.
     private func stop(_ build: Build, after timeout: Duration) {
-        home.jobs.start(Self.timeoutJob(of: build), for: .current) {
+        coordinator.jobs.start(Self.timeoutJob(of: build), for: .current) {
             guard (try? await Task.sleep(for: timeout - build.request.client.elapsed)) != nil else { return }
             await build.stop(
                 reason: "the build ran longer than its timeout of \(timeout.components.seconds) s; "
@@ -127,7 +127,7 @@ package final class BuildController: BuildBackend {
     package var stories: [BuildStory] { state.withLock { Array($0.running.values) }.compactMap(\.story) }
 
     private func ended(_ build: Build) {
-        home.jobs.cancel(Self.timeoutJob(of: build))
+        coordinator.jobs.cancel(Self.timeoutJob(of: build))
         if let story = build.story {
             let saved = build.progress.changeStory { $0.imageBytes } &- story.registryBytes
             try? audience.outcome?.get().ended(story, registryBytesSaved: max(0, saved))
@@ -135,8 +135,8 @@ package final class BuildController: BuildBackend {
         state.withLock { $0.running[build.request.reference] = nil }
         guard !build.request.isInternal else { return }
         let report = report(of: build)
-        let cached = build.progress.view(reference: report.reference, home: name).cached
-        home.solver.records.meters.note { meters in
+        let cached = build.progress.view(reference: report.reference, coordinator: name).cached
+        coordinator.solver.records.meters.note { meters in
             meters.savedByCache += UInt64(cached)
             meters.savedBySharing += UInt64(report.vertices.count { $0.outcome == .merged })
         }
@@ -147,7 +147,7 @@ package final class BuildController: BuildBackend {
     }
 
     private func report(of build: Build) -> BuildReport {
-        build.progress.report(reference: build.request.reference, home: name, name: home.dialer.name(of:))
+        build.progress.report(reference: build.request.reference, coordinator: name, name: coordinator.dialer.name(of:))
     }
 
     /// Ends all builds for a reason that their clients hear, and lets none begin any more.
@@ -163,7 +163,7 @@ package final class BuildController: BuildBackend {
     package var views: [BuildView] {
         let running = state.withLock { Array($0.running.values) }
         return running.filter { !$0.request.isInternal }.map {
-            $0.progress.view(reference: $0.request.reference, home: name)
+            $0.progress.view(reference: $0.request.reference, coordinator: name)
         }.sorted { $0.started < $1.started }
     }
 

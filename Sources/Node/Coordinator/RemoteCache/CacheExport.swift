@@ -74,7 +74,7 @@ struct CacheExport: Sendable {
         let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
         progress(preparing, "", 0, 0, true)
         let layers = CacheLayers(
-            build: build, node: node, cache: destination.option, stayHome: destination.staysHome)
+            build: build, node: node, cache: destination.option, isCoordinatorOnly: destination.isCoordinatorOnly)
         let own = try await layers.write(
             Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, progress: progress)
         let outside = try await passOn(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)

@@ -227,7 +227,7 @@ struct Dispatcher: Sendable {
         let prefetch = await work.prefetch()
         var execution = StepRequest(
             asker: work.asker, build: work.build,
-            home: dialer.selfID, operation: work.vertex.operation,
+            coordinator: dialer.selfID, operation: work.vertex.operation,
             resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
             name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
             inputs: work.assignment.inputs, entitlements: work.entitlements, session: work.session,

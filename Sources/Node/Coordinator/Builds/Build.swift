@@ -185,7 +185,7 @@ final class Build: BuildHandle {
             let tree = try await tree(of: reference)
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
-                let (_, moved) = try await HomeDiskFull.explaining("its result", at: node.snapshots.root) {
+                let (_, moved) = try await CoordinatorDiskFull.explaining("its result", at: node.snapshots.root) {
                     try await TransferTally.counting {
                         try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }

@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import Execution
 
 /// The home node of a build has no room for what only it can take: what its client sends and gets.
-struct HomeDiskFull: Error, CustomStringConvertible {
+struct CoordinatorDiskFull: Error, CustomStringConvertible {
     /// With less free space than this an error is one of the disk, whatever it says.
     private static let fullBytes: UInt64 = 1 << 20
 
@@ -26,7 +26,7 @@ struct HomeDiskFull: Error, CustomStringConvertible {
             guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
             let free = MachineSampler.diskFree(at: path) ?? .max
             guard FailureCause(of: error) == .node(.disk) || free < fullBytes else { throw error }
-            throw HomeDiskFull(part: part, path: path, bytesFree: free, cause: "\(error)")
+            throw CoordinatorDiskFull(part: part, path: path, bytesFree: free, cause: "\(error)")
         }
     }
 }

@@ -174,7 +174,7 @@ package enum KeyChange: Sendable {
 /// A build that runs now.
 package struct BuildView: Sendable, Hashable {
     package var reference: String
-    package var home: String
+    package var coordinator: String
     package var vertices: Int
     package var completed: Int
     package var cached: Int
@@ -182,9 +182,9 @@ package struct BuildView: Sendable, Hashable {
     /// Nanoseconds since 1970.
     package var started: Int64
 
-    package init(reference: String, home: String, started: Int64) {
+    package init(reference: String, coordinator: String, started: Int64) {
         self.reference = reference
-        self.home = home
+        self.coordinator = coordinator
         self.started = started
         vertices = 0
         completed = 0
@@ -219,7 +219,7 @@ package struct NodeCounters: Sendable, Hashable {
 /// Where each vertex of a build ran and why.
 package struct BuildReport: Sendable, Hashable {
     package var reference: String
-    package var home: String
+    package var coordinator: String
     package var vertices: [Vertex]
     /// What the export moved to the home node.
     package var exportMoved = MovedBytes()
@@ -229,9 +229,9 @@ package struct BuildReport: Sendable, Hashable {
     /// What all vertices and the export moved.
     package var moved: MovedBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
 
-    package init(reference: String, home: String, vertices: [Vertex] = []) {
+    package init(reference: String, coordinator: String, vertices: [Vertex] = []) {
         self.reference = reference
-        self.home = home
+        self.coordinator = coordinator
         self.vertices = vertices
     }
 

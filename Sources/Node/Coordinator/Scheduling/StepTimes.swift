@@ -31,7 +31,7 @@ package actor StepTimes {
     /// Learns the times of these coarse names from their keepers; false when none of them knows one, or answers in time.
     func learn(_ names: [String]) async -> Bool {
         let calls = PeerCalls(dialer: dialer)
-        let questions = keepers.questions(for: names, home: dialer.selfID, peers: dialer.livePeers.map(\.id))
+        let questions = keepers.questions(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
         return await withTaskGroup(of: Bool.self) { [placer] group in
             for (keeper, names) in questions {
                 group.addTask {

@@ -36,7 +36,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             try await own.build(request.ref, within: .zero).handOver()
         } else if door.sendsBuildsOn {
             response.wanted = true
-            for (id, address) in await cluster?.otherHomes() ?? [] {
+            for (id, address) in await cluster?.otherCoordinators() ?? [] {
                 response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
             }
         }
@@ -96,7 +96,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             let start = ContinuousClock.now
             while true {
                 let (sight, record) = try await look(at: request.ref)
-                if sight.isWithoutHome, await cluster?.stopOrphans(of: request.ref) == true {
+                if sight.isOrphaned, await cluster?.stopOrphans(of: request.ref) == true {
                     // The nodes turn its client away if that comes back.
                     await running.cancel(request.ref)
                     return .init()

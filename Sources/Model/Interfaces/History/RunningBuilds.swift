@@ -24,5 +24,5 @@ package protocol ClusterBuilds: RunningBuilds {
     func stopOrphans(of reference: String) async -> Bool
 
     /// Where some other nodes in service listen for clients, each address with the id of its node.
-    func otherHomes() async -> [(id: String, address: String)]
+    func otherCoordinators() async -> [(id: String, address: String)]
 }

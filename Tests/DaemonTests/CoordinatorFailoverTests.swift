@@ -14,7 +14,7 @@ import Wire
 
 /// Builds whose home goes while other nodes work for them.
 @Suite(.serialized, .timeLimit(.minutes(3)))
-struct LostHomeTests {
+struct CoordinatorFailoverTests {
     enum End: CaseIterable {
         case dies
         case stops
@@ -25,10 +25,10 @@ struct LostHomeTests {
         _ script: String, _ body: @Sendable (TestCluster, Pb_Definition, any BuildHandle) async throws -> Void
     ) async throws {
         try await TestCluster.with(3) { cluster in
-            let home = cluster.nodes[0]
-            try await home.setDraining(node: "n0", true)
+            let coordinator = cluster.nodes[0]
+            try await coordinator.setDraining(node: "n0", true)
             let definition = try TestGraph.chain(["echo begun; " + script])
-            let build = try await home.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let build = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let reference = try await build.load(definition)
             let screen = Screen()
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -36,7 +36,7 @@ struct LostHomeTests {
                 // A home that has lost the others does what it can, for a client that it has lost too.
                 group.addTask { _ = try? await build.run(exporting: BuildResult(references: .single(reference))) }
                 try await TestCluster.wait("the step runs") { screen.log == "begun\n" }
-                #expect(home.slots.current.running == 0)
+                #expect(coordinator.slots.current.running == 0)
                 try await body(cluster, definition, build)
                 await build.abandon(reason: "its node has gone")
                 try await group.waitForAll()
@@ -44,10 +44,10 @@ struct LostHomeTests {
         }
     }
 
-    private static func end(_ home: Node, _ end: End) async {
+    private static func end(_ coordinator: Node, _ end: End) async {
         switch end {
-        case .dies: await home.peers.links.stop()
-        case .stops: await home.stop(leaving: false)
+        case .dies: await coordinator.peers.links.stop()
+        case .stops: await coordinator.stop(leaving: false)
         }
     }
 
@@ -70,9 +70,9 @@ struct LostHomeTests {
 
     @Test func `a build that is cancelled ends its step elsewhere at once, also after it has lost a home`() async throws
     {
-        for hasLostHome in [false, true] {
+        for hasLostCoordinator in [false, true] {
             try await Self.withStepElsewhere("sleep 1000") { cluster, definition, build in
-                if hasLostHome {
+                if hasLostCoordinator {
                     await Self.end(cluster.nodes[0], .dies)
                     let again = try await cluster.nodes[1].builds.beginBuild(
                         BuildRequest(reference: "again", session: cluster.session("again")))
@@ -101,14 +101,14 @@ struct LostHomeTests {
 
     @Test func `whoever leads a build after its home begins with the files that the client sent there`() async throws {
         try await TestCluster.with(3) { cluster in
-            let home = cluster.nodes[0]
+            let coordinator = cluster.nodes[0]
             let directory = Digest.of([1])
-            let layer = try home.root.stores.snapshots.importDirectory(cluster.context).layer
-            await home.parts.copies.give(layer, of: directory)
+            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
+            await coordinator.parts.copies.give(layer, of: directory)
             try await TestCluster.wait("another node has a copy") {
                 cluster.nodes[1...].contains { $0.parts.copies.copy(of: directory) != nil }
             }
-            await home.peers.links.stop()
+            await coordinator.peers.links.stop()
             for (number, node) in cluster.nodes[1...].enumerated() {
                 let path = "\(cluster.root)/brought\(number)"
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
@@ -128,8 +128,8 @@ struct LostHomeTests {
         for (isLost, end) in [
             (false, { await $0.finish() }), (false, { $0.reset() }), (true, { $0.breakLink() }),
         ] as [(Bool, (MemoryStream) async -> Void)] {
-            let (home, executor) = MemoryStream.pair()
-            await end(home)
+            let (coordinator, executor) = MemoryStream.pair()
+            await end(coordinator)
             let link = RequesterConnection()
             _ = try? await link.watching { try await executor.receive() }
             #expect(link.isLost == isLost)

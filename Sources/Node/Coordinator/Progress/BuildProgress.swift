@@ -169,10 +169,10 @@ final class BuildProgress: Sendable {
     func addExport(_ moved: MovedBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
 
     /// `name` is what a node is called.
-    func report(reference: String, home: String, name: (PeerID) -> String) -> BuildReport {
+    func report(reference: String, coordinator: String, name: (PeerID) -> String) -> BuildReport {
         var report = state.withLock { state in
             var report = BuildReport(
-                reference: reference, home: home, vertices: state.order.compactMap { state.reports[$0] })
+                reference: reference, coordinator: coordinator, vertices: state.order.compactMap { state.reports[$0] })
             report.exportMoved = state.exportMoved
             return report
         }
@@ -205,8 +205,8 @@ final class BuildProgress: Sendable {
         return story
     }
 
-    func view(reference: String, home: String) -> BuildView {
-        var view = BuildView(reference: reference, home: home, started: started)
+    func view(reference: String, coordinator: String) -> BuildView {
+        var view = BuildView(reference: reference, coordinator: coordinator, started: started)
         state.withLock { state in
             for vertex in state.vertices.values {
                 view.vertices += 1

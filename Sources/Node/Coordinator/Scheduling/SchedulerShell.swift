@@ -34,7 +34,7 @@ actor SchedulerShell {
         self.cluster = cluster
         self.fitness = fitness
         self.capabilities = capabilities
-        queue = PlacementQueue(home: dialer.selfID)
+        queue = PlacementQueue(coordinator: dialer.selfID)
     }
 
     /// Decides, and counts the vertex as given to that node until `ended`; nil when no node qualifies.
@@ -49,7 +49,7 @@ actor SchedulerShell {
             switch order {
             case .survey:
                 let peers = peers(reported)
-                order = await next(for: id, after: .surveyed(id, home: home, peers: peers))
+                order = await next(for: id, after: .surveyed(id, coordinator: coordinator, peers: peers))
             case .ask(let question): order = await next(for: id, after: .offered(id, await offers(question)))
             case .settle(let decision): return decision
             }
@@ -58,7 +58,7 @@ actor SchedulerShell {
 
     /// Says which of the constraints each node does not meet; nil if all nodes meet them.
     func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
-        guard let text = constraints.explanation(among: [home] + peers(reported)) else { return nil }
+        guard let text = constraints.explanation(among: [coordinator] + peers(reported)) else { return nil }
         let stalled = cluster.upPeers.count - dialer.livePeers.count
         return stalled > 0 ? text + "; nodes left out because transfers with them stall: \(stalled)" : text
     }
@@ -67,7 +67,7 @@ actor SchedulerShell {
     func canPlace(_ constraints: PlacementConstraints) -> Bool {
         if .now - unplaceable.since >= NodeWait.period { unplaceable = ([], .now) }
         guard !unplaceable.constraints.contains(constraints) else { return false }
-        if constraints.canBePlaced(among: [home] + peers([:])) { return true }
+        if constraints.canBePlaced(among: [coordinator] + peers([:])) { return true }
         unplaceable.constraints.insert(constraints)
         return false
     }
@@ -132,7 +132,7 @@ actor SchedulerShell {
         return await withCheckedContinuation { waiting[id] = $0 }
     }
 
-    private var home: NodeInfo {
+    private var coordinator: NodeInfo {
         let load = slots.current
         var node = capabilities.node
         (node.standing, node.running, node.queued) = (standing, load.running, load.queued)
@@ -160,8 +160,8 @@ actor SchedulerShell {
 
     /// The offers that come in time, in the order of the question.
     private func offers(_ question: PlacementQuestion) async -> [Candidate] {
-        var here = question.asksHome ? [ownOffer(question)] : []
-        if question.asksHome, let step = question.step {
+        var here = question.includesCoordinator ? [ownOffer(question)] : []
+        if question.includesCoordinator, let step = question.step {
             here[0].lendsSlot = await slots.wouldLend(to: step)
             if let outlook = step.outlook { here[0].waitSeconds = await steps.expectedWait(of: outlook, for: slots) }
         }

@@ -13,7 +13,7 @@ struct CacheLayers: Sendable {
     let node: Coordinator
     let cache: CacheOption
     /// Whether the place is open to this node alone: a directory of the client's, or a server on loopback.
-    let stayHome: Bool
+    let isCoordinatorOnly: Bool
 
     private var pushes: CachePushService { CachePushService(node.pushes) }
 
@@ -23,16 +23,16 @@ struct CacheLayers: Sendable {
     func write(
         _ layers: [(layer: LayerDescriptor, holders: [PeerID])], progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        let home = node.dialer.selfID
-        let isShared = node.givesSecrets && !stayHome
+        let coordinator = node.dialer.selfID
+        let isShared = node.givesSecrets && !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
         let shares = HolderShares.shares(
             of: layers.map { layer, holders in
                 let isHere = node.snapshots.contains(layer.id)
                 return .init(
                     id: layer.id, bytes: layer.bytes,
-                    holders: isHere || !isShared ? [home] : holders.filter { $0 != home && node.dialer.isLive($0) })
-            }, home: home)
+                    holders: isHere || !isShared ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.isLive($0) })
+            }, coordinator: coordinator)
         let blobs = try await withThrowingTaskGroup(of: [Digest: Descriptor].self) { group in
             for (holder, share) in shares.sorted(by: { $0.key < $1.key }) {
                 let share = share.compactMap { known[$0] }

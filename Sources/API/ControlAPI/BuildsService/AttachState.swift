@@ -18,7 +18,7 @@ package struct AttachState: Sendable {
         case interrupted(created: Int64, ago: Duration)
 
         /// Whether steps of the build may run though no live node leads it.
-        var isWithoutHome: Bool {
+        var isOrphaned: Bool {
             switch self {
             case .nothing, .interrupted: true
             case .running, .ended: false

@@ -261,7 +261,7 @@ package actor SolverShell {
         let isCached = if case .cached = outcome { true } else { false }
         feed.complete(isCached: isCached)
         // A source that came with its result never went through placement.
-        let isLoaded = solver.vertex(id)?.isReadAtHome == true
+        let isLoaded = solver.vertex(id)?.isReadByCoordinator == true
         if case .executed = outcome, !isLoaded { countSharing(of: id) }
         feed.changeReport { report in
             switch outcome {
@@ -306,7 +306,7 @@ package actor SolverShell {
             let reader = SourceReader(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
-            let identity = try await HomeDiskFull.explaining("its sources", at: contents.snapshots.root) {
+            let identity = try await CoordinatorDiskFull.explaining("its sources", at: contents.snapshots.root) {
                 try await sources.identify(vertex, for: reader) {
                     feed.status(id: $0, name: $1, current: $2, total: $3, done: $4)
                 }

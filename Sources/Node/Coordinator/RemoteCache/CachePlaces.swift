@@ -19,7 +19,7 @@ struct CacheDestination: Sendable {
     /// How also those layers are packed that come packed otherwise; nil when they stay as they are.
     var forcedCompression: LayerCompression?
     /// Whether only this node reaches the place: a directory of the client's.
-    var staysHome = false
+    var isCoordinatorOnly = false
     /// The cache as the client has named it.
     var option: CacheOption
     /// What of the client's wishes has no effect, in words for it.
@@ -50,7 +50,7 @@ extension Coordinator {
             title: target.place.exportTitle, isInline: target.place == .inline, hasEverything: target.mode == .max,
             ignoresErrors: target.ignoresErrors,
             forcedCompression: target.isCompressionForced ? target.compression : nil,
-            staysHome: target.place.isOfClient || target.place.isOnLoopback && !dialer.sharesLoopback, option: option,
+            isCoordinatorOnly: target.place.isOfClient || target.place.isOnLoopback && !dialer.sharesLoopback, option: option,
             remarks: target.remarks
         ) {
             guard let writer = try stores.writer(to: target) else {

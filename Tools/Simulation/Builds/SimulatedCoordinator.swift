@@ -5,7 +5,7 @@ internal import OCI
 internal import Solver
 
 /// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `SchedulerShell`, `StepTimes` and `Dispatcher`.
-final class SimulatedHome {
+final class SimulatedCoordinator {
     /// The work on a vertex, until it is stopped.
     private final class Job {
         var isStopped = false
@@ -31,7 +31,7 @@ final class SimulatedHome {
 
     init(_ node: SimulatedNode) {
         self.node = node
-        placements = PlacementQueue(home: node.id)
+        placements = PlacementQueue(coordinator: node.id)
     }
 
     /// Whether nothing is left of its builds.
@@ -43,9 +43,9 @@ final class SimulatedHome {
         guard world.settings.placement == .scored else { return }
         let (seconds, unknown) = placements.expected(of: build.graph)
         tell(.expected(build: "\(build.number)", seconds))
-        let questions = keepers.questions(for: unknown, home: node.id, peers: node.peers)
+        let questions = keepers.questions(for: unknown, coordinator: node.id, peers: node.peers)
         world.network.ask(questions.map(\.keeper), for: node, within: .seconds(1)) { keeper in
-            keeper.home.placements.known(questions.first { $0.keeper == keeper.id }?.names ?? [])
+            keeper.coordinator.placements.known(questions.first { $0.keeper == keeper.id }?.names ?? [])
         } then: { [self] answers in
             for (name, seconds) in answers.flatMap({ $0.sorted { $0.key < $1.key } }) {
                 decide(.ran(name, seconds: seconds))
@@ -61,7 +61,7 @@ final class SimulatedHome {
         let keeper = EstimateOwners.keeper(of: RunTimeEstimates.coarse(name), among: node.peers + [node.id]).map {
             world[$0]
         }
-        if let keeper, keeper !== node, node.reaches(keeper) { keeper.home.decide(.ran(name, seconds: seconds)) }
+        if let keeper, keeper !== node, node.reaches(keeper) { keeper.coordinator.decide(.ran(name, seconds: seconds)) }
     }
 
     func tell(_ event: SolverEvent) {
@@ -184,7 +184,7 @@ final class SimulatedHome {
             var moves = moves
             let shunned = moves.placed(on: peer)
             let execution = SimulatedExecution(
-                moves.request.assignment, cost: cost, build: solver.builds(of: id).first ?? "", home: node.id,
+                moves.request.assignment, cost: cost, build: solver.builds(of: id).first ?? "", coordinator: node.id,
                 shunned: world.settings.placement == .random ? nil : shunned)
             execution.outlook = moves.request.step?.outlook
             send(execution, to: world[peer], for: job) { [self] outcome in
@@ -257,7 +257,7 @@ final class SimulatedHome {
         for effect in placements.handle(event) {
             let id = effect.placement
             switch effect.order {
-            case .survey: node.after(.zero) { [self] in decide(.surveyed(id, home: node.described, peers: node.known)) }
+            case .survey: node.after(.zero) { [self] in decide(.surveyed(id, coordinator: node.described, peers: node.known)) }
             case .ask(let question):
                 node.offers(question, isWaiting: false, within: .seconds(1)) { self.decide(.offered(id, $0)) }
             case .settle(let decision): placing.removeValue(forKey: id)?(decision?.node)

@@ -1,7 +1,7 @@
 internal import Interfaces
 
 /// This node's part in the running builds of the cluster.
-package struct OwnHome: Sendable {
+package struct LocalCoordinator: Sendable {
     /// The builds that it leads; pending until its client API is there.
     let builds = Promise<any RunningBuilds>()
     /// Where that API listens.

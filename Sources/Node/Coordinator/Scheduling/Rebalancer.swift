@@ -37,7 +37,7 @@ package struct Rebalancer: Sendable {
 
     /// The wait that the step still has here, if the question asks for it.
     private func ownOffer(_ question: PlacementQuestion) async -> [Candidate] {
-        guard question.asksHome, let step = question.step?.outlook else { return [] }
+        guard question.includesCoordinator, let step = question.step?.outlook else { return [] }
         let load = slots.current
         var offer = Candidate(
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)

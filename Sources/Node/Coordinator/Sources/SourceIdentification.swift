@@ -196,7 +196,7 @@ struct SourceIdentification: Sendable {
 
 extension Vertex {
     /// Whether the op is a source that only the home node can read; it ends with its identification.
-    var isReadAtHome: Bool {
+    var isReadByCoordinator: Bool {
         guard case .source(let source) = operation.op else { return false }
         return !["docker-image://", "git://"].contains { source.identifier.hasPrefix($0) }
     }
