@@ -1,7 +1,7 @@
 // swift-tools-version: 6.3
 import PackageDescription
 
-// The module tree of docs/architecture.md. Arrows point down only; `scripts/lint` builds with
+// The module tree of docs/explanation/architecture.md. Arrows point down only; `scripts/lint` builds with
 // `--explicit-target-dependency-import-check error`, which makes an undeclared import a failure.
 
 /// Settings of every target of ours: Swift 6 mode, no warnings, explicit imports.

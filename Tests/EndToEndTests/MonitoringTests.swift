@@ -3,7 +3,7 @@ internal import RegistryFixtures
 internal import Testing
 
 extension EndToEnd {
-    /// What operators see of builds: docs/monitoring.md.
+    /// What operators see of builds: docs/how-to/monitor.md.
     @Suite struct Monitoring {
         @Test func `a build shows in the log and metrics of its home, and in the trace of the node that runs it`()
             async throws

@@ -48,7 +48,7 @@ extension NodeFault: CustomStringConvertible {
             "overlayfs does not mount; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
         case .device:
             "it has no such device; `buildctl debug workers -v` lists a node's, which files in /etc/cdi and /var/run/cdi name"
-        case .privileges: "it is rootless; a node that runs as root can do this (docs/rootless.md)"
+        case .privileges: "it is rootless; a node that runs as root can do this (docs/how-to/rootless.md)"
         case .other: "it cannot run steps; its log says why"
         }
     }

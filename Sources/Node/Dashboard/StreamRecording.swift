@@ -3,7 +3,7 @@ internal import Interfaces
 
 /// A stream of other nodes in a file, which a node shows beside its cluster: for measurements of clusters that nobody has.
 ///
-/// The file has the lines of docs/live-page.md. The lines before each `now` are played at that time of day.
+/// The file has the lines of docs/how-to/dashboard.md. The lines before each `now` are played at that time of day.
 package struct StreamRecording: Sendable {
     private var messages: [(time: Int64, source: String, bytes: [UInt8])] = []
 

@@ -3,7 +3,7 @@ package import LLB
 
 /// The runs that a cache hit derives from, for those steps above it that have no result in the live graph.
 ///
-/// They keep each build on one run of every step (docs/decisions/001-cache-invalidation.md). A hit spares the steps above
+/// They keep each build on one run of every step (docs/dev/decisions/001-cache-invalidation.md). A hit spares the steps above
 /// it, so the solver notes which of their runs it relies on. A later hit that derives from other runs is a miss. If such a
 /// step is needed after all and gives another run, its dependents start over.
 package struct AssumedRuns {

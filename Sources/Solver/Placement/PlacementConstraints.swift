@@ -4,7 +4,7 @@ package import OCI
 /// The requirements that a node has to meet to run a vertex.
 ///
 /// The coordinator places by them, a node with a queue rebalances by them, and the executor checks them before it runs the
-/// vertex. See docs/decisions/005-placement-constraints.md.
+/// vertex. See docs/dev/decisions/005-placement-constraints.md.
 package struct PlacementConstraints: Hashable, Sendable {
     /// The platform whose programs the node has to run; nil for any.
     package var platform: Platform?

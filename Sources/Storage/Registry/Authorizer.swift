@@ -4,7 +4,7 @@ internal import Interfaces
 /// Answers the authentication challenges of registries for one user of one repository.
 ///
 /// The node requests a token itself first, with the client's credentials or anonymously. If that fails, or the registry
-/// rejects the token, the client's session is asked for one (docs/decisions/006-registry-tokens.md). Tokens live as long as
+/// rejects the token, the client's session is asked for one (docs/dev/decisions/006-registry-tokens.md). Tokens live as long as
 /// the access to the repository, so none outlives or crosses the session that it came from.
 actor Authorizer {
     /// What a request needs access to.

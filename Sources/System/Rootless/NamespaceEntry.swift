@@ -147,6 +147,6 @@ package enum NamespaceEntry {
         }
         return RootlessError(
             "the system gives it no user namespace (\(error)); in a container, switch the seccomp and AppArmor "
-                + "profiles off (docs/rootless.md)")
+                + "profiles off (docs/how-to/rootless.md)")
     }
 }

@@ -3,7 +3,7 @@ package import ClusterModel
 /// The state of one replica of a cache mount: a last-writer-wins map from paths to entries, with tombstones.
 ///
 /// All changes of one snapshot have one stamp, so of two concurrent snapshots the same one wins on every path that both
-/// changed. The live entries always form a valid tree. See docs/decisions/002-cache-mounts.md.
+/// changed. The live entries always form a valid tree. See docs/dev/decisions/002-cache-mounts.md.
 package struct MountReplica: Sendable {
     /// The file in the root of a snapshot's layer that holds `encodedIndex`; steps never see it.
     package static let indexName = Array(".peerbuild-mount-index".utf8)

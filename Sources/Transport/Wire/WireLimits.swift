@@ -15,7 +15,7 @@ package enum WireLimits {
     package static let pendingHandshakesMax = 64
     /// Whether ciphers get threads of their own by default: not on few cores, which readers and writers need as well.
     ///
-    /// On two cores, with both ends on them, handing over cost a quarter of the rate (docs/transfer.md).
+    /// On two cores, with both ends on them, handing over cost a quarter of the rate (docs/explanation/layer-transfer.md).
     package static let usesCipherThreads = sysconf(Int32(_SC_NPROCESSORS_ONLN)) >= 4
     /// Links altogether: two nodes need one, for a moment two.
     package static let linksMax = 4_096

@@ -3,7 +3,7 @@ internal import Testing
 
 /// Guarantee G1: for any history of builds, a cluster behaves like one builder.
 ///
-/// See docs/how-to/differential-testing.md.
+/// See docs/dev/differential-testing.md.
 ///
 /// Not part of `EndToEnd`, whose time limit does not fit runs of hundreds of histories. Every build has a timeout.
 @Suite(

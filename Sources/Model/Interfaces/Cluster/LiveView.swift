@@ -1,4 +1,4 @@
-/// The cluster as the live page and `peerbuild top` show it: a stream of lines, which docs/live-page.md describes.
+/// The cluster as the live page and `peerbuild top` show it: a stream of lines, which docs/how-to/dashboard.md describes.
 package protocol LiveCluster: Sendable {
     /// Writes all that goes on, then each change, until the task is cancelled.
     ///

@@ -4,7 +4,7 @@ internal import Telemetry
 
 /// Answers `/metrics`.
 ///
-/// No label has values that grow with builds, clients or nodes; docs/monitoring.md lists all names.
+/// No label has values that grow with builds, clients or nodes; docs/how-to/monitor.md lists all names.
 struct NodeMetrics: Sendable {
     private let node: Node
     private let store: StoreSizes

@@ -1,4 +1,4 @@
-// The cluster as the node's stream tells it (docs/live-page.md). It keeps what the nodes keep, so it does not grow with time.
+// The cluster as the node's stream tells it (docs/how-to/dashboard.md). It keeps what the nodes keep, so it does not grow with time.
 
 const silenceLimit = 10e3, retryDelay = 2e3;
 // Builds whose home has gone stay so long, and so many records are kept.

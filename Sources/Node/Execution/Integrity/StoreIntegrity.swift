@@ -14,7 +14,7 @@ internal import Tasks
 /// Verifies a node's layers and blobs, quarantines damaged ones, and revokes the results that were built on them.
 ///
 /// It does not replace the data: a quarantined layer is missing like an evicted one, so whatever needs it next fetches a
-/// replica or runs its step again. See docs/decisions/004-integrity.md.
+/// replica or runs its step again. See docs/dev/decisions/004-integrity.md.
 package final class StoreIntegrity: Sendable {
     /// What was found damaged; the raw value is the label of the metric.
     package enum Kind: String, Sendable, CaseIterable {

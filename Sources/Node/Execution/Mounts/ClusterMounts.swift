@@ -12,7 +12,7 @@ internal import Tasks
 internal import Transfer
 package import Worker
 
-/// This node's replicas of the cluster's cache mounts (docs/decisions/002-cache-mounts.md).
+/// This node's replicas of the cluster's cache mounts (docs/dev/decisions/002-cache-mounts.md).
 ///
 /// Steps use plain directories. After a step its directory is saved as a snapshot; before a step, the snapshots of all
 /// other replicas with writes that the directory lacks are merged into it.
