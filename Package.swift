@@ -86,7 +86,9 @@ let package = Package(
         library("CDeflate", "libdeflate", apt: "libdeflate-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
+        library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
+        .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
         .target(name: "DashboardAssets", path: "Sources/Node/DashboardAssets", exclude: ["site"]),
 
         // System interfaces.

@@ -70,18 +70,6 @@ enum TextTable {
         ScreenText.wrapped(text, to: columns).joined(separator: "\n")
     }
 
-    /// Bytes in decimal units, such as `1.2MB`.
-    static func bytes(_ count: Int64) -> String {
-        let units = ["B", "kB", "MB", "GB", "TB", "PB"]
-        var value = Double(count)
-        var unit = 0
-        while value >= 1_000, unit < units.count - 1 {
-            value /= 1_000
-            unit += 1
-        }
-        return unit == 0 ? "\(count)B" : String(format: "%.1f", value) + units[unit]
-    }
-
     /// How long ago something was, in its largest whole unit, such as `3h ago`.
     static func age(_ seconds: Double) -> String {
         let units = [("d", 86_400.0), ("h", 3_600), ("min", 60)]

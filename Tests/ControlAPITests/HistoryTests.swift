@@ -1,3 +1,4 @@
+import GoFormats
 import Protos
 import Foundation
 import GRPCCore
@@ -209,22 +210,13 @@ struct HistoryTests {
             Self.record("a", started: 100, completed: 200, ["vcs:source": "here"]),
             Self.record("b", started: 7_000, completed: nil, ["context": "https://example.com/x.git#main:dir"]),
         ]
-        let filter = try HistoryFilter.parse(expressions, now: 7_200 * 1_000_000_000)
+        let filter = try HistoryFilter(expressions, now: 7_200 * 1_000_000_000)
         #expect(records.filter(filter.matches).map(\.ref) == expected)
     }
 
-    @Test(arguments: ["color==red", "duration>soon", "startedAt<yesterday", "ref=a"])
+    @Test(arguments: ["color==red", "duration>soon", "startedAt<yesterday", "duration==1s", "ref=a"])
     func `a filter that means nothing is refused`(expression: String) {
-        #expect(throws: RPCError.self) { try HistoryFilter.parse([expression], now: 0) }
-    }
-
-    @Test(arguments: [("1h30m", 5_400_000_000_000), ("1.5s", 1_500_000_000), ("-2ms", -2_000_000), ("0", 0)])
-    func `durations are read as Go writes them`(text: String, nanoseconds: Int64) {
-        #expect(GoDuration.nanoseconds(text) == nanoseconds)
-    }
-
-    @Test(arguments: ["", "5", "h", "1x", "99999999999h"]) func `other texts are no durations`(text: String) {
-        #expect(GoDuration.nanoseconds(text) == nil)
+        #expect(throws: FilterError.self) { try HistoryFilter([expression], now: 0) }
     }
 
     @Test func `the digest of an image is no host that one logs in to`() {

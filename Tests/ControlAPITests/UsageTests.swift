@@ -1,3 +1,4 @@
+import GoFormats
 import Protos
 import GarbageCollection
 import GRPCCore
@@ -15,9 +16,9 @@ struct UsageTests {
     }
 
     @Test func `a filter that is none is an invalid argument`() {
-        let error = #expect(throws: RPCError.self) { try UsageFilter.readUsage(["type==regular,until==24h"]) }
+        let error = #expect(throws: RPCError.self) { try RPCError.validatingFilter { try UsageFilter(["type==regular,until==24h"]) } }
         #expect(error?.code == .invalidArgument && error?.message.contains("'until'") == true)
-        #expect(throws: RPCError.self) { try UsageFilter.read(["id=a"]) }
+        #expect(throws: RPCError.self) { try RPCError.validatingFilter { try ContainerdFilter(["id=a"]) } }
     }
 
     @Test func `du and prune answer from the backend`() async throws {

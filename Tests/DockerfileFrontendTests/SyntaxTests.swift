@@ -61,21 +61,6 @@ struct SyntaxTests {
         #expect(JSONStringArray.parse(text) == expected)
     }
 
-    @Test(arguments: [
-        ("0", "0s"), ("30s", "30s"), ("5m", "5m0s"), ("1h30m", "1h30m0s"), ("1500ms", "1.5s"), ("10us", "10µs"),
-    ])
-    func `durations read and write as Go does`(text: String, expected: String) throws {
-        #expect(GoText.duration(try #require(GoText.parseDuration(text))) == expected)
-    }
-
-    @Test(arguments: [
-        (Int64(0), "1970-01-01T00:00:00Z"), (951_782_400, "2000-02-29T00:00:00Z"), (-1, "1969-12-31T23:59:59Z"),
-        (1_700_000_000, "2023-11-14T22:13:20Z"),
-    ])
-    func `seconds become calendar times`(seconds: Int64, expected: String) {
-        #expect(CalendarText.utc(seconds: seconds) == expected)
-    }
-
     @Test func `ignore files become clean patterns`() throws {
         let text = "# note\n\n/a/ \n!b/../c\n  **/x  \n./d//e\n"
         #expect(try IgnoreFile.patterns(Array(text.utf8)) == ["a", "!c", "**/x", "d/e"])

@@ -1,4 +1,5 @@
 import ClusterModel
+import GoFormats
 import Interfaces
 import Testing
 
@@ -85,6 +86,6 @@ struct GCPlanTests {
     }
 
     @Test func `a filter that cannot be read removes nothing`() {
-        #expect(throws: UsageFilterError.self) { try Self.removed(Self.four, GCPolicy(filters: ["id=new"])) }
+        #expect(throws: FilterError.self) { try Self.removed(Self.four, GCPolicy(filters: ["id=new"])) }
     }
 }

@@ -1,4 +1,5 @@
 import GarbageCollection
+import GoFormats
 import Interfaces
 import Testing
 
@@ -14,26 +15,26 @@ struct UsageFilterTests {
         ([], true), ([""], true), (["id==a"], true), (["id==b"], false), (["id!=b"], true), (["id~=^a$"], true),
         (["type==regular,id==a"], true), (["type==regular,id==b"], false), (["id==b", "id==a"], true),
         (["description==\"pulled a\""], true), (["inuse"], false), (["immutable"], true), (["private"], true),
-        (["unknown==x"], false), (["id==b,type==regular", "id~=/^a/"], true), (["id~=|^\\w$|"], true),
+        (["id==<a>"], false), (["id==b,type==regular", "id~=/^a/"], true), (["id~=|^\\w$|"], true),
         (["id == a , type == regular"], true), (["parents~=^$"], true), (["parents"], false), (["parents!=x"], true),
         (["\"id\"==a"], true),
     ])
     func `containerd filters match as documented`(expressions: [String], matches: Bool) throws {
-        #expect(try UsageFilter.parse(expressions).matches(Self.usage()) == matches)
+        #expect(try UsageFilter(expressions).matches(Self.usage()) == matches)
     }
 
     @Test(arguments: [("inuse==true", false), ("inuse!=true", true), ("private==true", true), ("mutable==false", true)])
     func `a flag can be written as buildx has to write it`(expression: String, matches: Bool) throws {
-        #expect(try UsageFilter.parseUsage([expression]).matches(Self.usage()) == matches)
+        #expect(try UsageFilter([expression]).matches(Self.usage()) == matches)
     }
 
     @Test func `a field that usage records do not have is refused by name`() {
-        let error = #expect(throws: UsageFilterError.self) { try UsageFilter.parseUsage(["type==regular,until==24h"]) }
+        let error = #expect(throws: FilterError.self) { try UsageFilter(["type==regular,until==24h"]) }
         #expect(error?.description.contains("'until'") == true)
     }
 
     @Test(arguments: ["=a", "id=a", "id==\"a", "id==a,,", "id==a,", "id==", "id~=(", "id~=/a", "id<3", "id==a b"])
     func `what is no filter is refused`(expression: String) {
-        #expect(throws: UsageFilterError.self) { try UsageFilter.parse([expression]) }
+        #expect(throws: FilterError.self) { try UsageFilter([expression]) }
     }
 }

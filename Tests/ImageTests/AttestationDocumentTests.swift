@@ -1,4 +1,5 @@
 import Foundation
+import GoFormats
 import OCI
 import Interfaces
 import Testing

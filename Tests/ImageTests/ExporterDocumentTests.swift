@@ -112,28 +112,6 @@ import ContentStore
         #expect(throws: ExportError.self) { try Self.patch(0).apply(to: Array(text.utf8)) }
     }
 
-    @Test(
-        arguments: [
-            (0, 0, "1970-01-01T00:00:00Z"), (951_782_400, 0, "2000-02-29T00:00:00Z"),
-            (1_700_000_000, 120_000_000, "2023-11-14T22:13:20.12Z"), (-1, 0, "1969-12-31T23:59:59Z"),
-            (253_402_300_799, 1, "9999-12-31T23:59:59.000000001Z"),
-            (.min, 0, "0001-01-01T00:00:00Z"), (.max, 0, "9999-12-31T23:59:59Z"),
-        ] as [(Int64, UInt32, String)])
-    func `times are RFC 3339 in UTC`(seconds: Int64, nanoseconds: UInt32, expected: String) {
-        #expect(Timestamp.text(seconds: seconds, nanoseconds: nanoseconds) == expected)
-    }
-
-    @Test(
-        arguments: [
-            ("2023-11-14T22:13:20.12Z", 1_700_000_000, 120_000_000), ("2000-02-29T01:30:00+01:30", 951_782_400, 0),
-            ("1969-12-31T19:59:59-04:00", -1, 0), ("0001-01-01T00:00:00Z", -62_135_596_800, 0),
-        ] as [(String, Int64, Int64)])
-    func `times are read back in any zone`(text: String, seconds: Int64, nanoseconds: Int64) throws {
-        let time = try #require(Timestamp.parse(text))
-        #expect(time.seconds == seconds && time.nanoseconds == nanoseconds)
-        #expect(Timestamp.parse(String(text.dropLast())) == nil)
-    }
-
     @Test func `the platforms of a result keep their order and the version of their system`() throws {
         func platforms(_ text: String) throws -> ResultPlatforms {
             try ResultPlatforms(["refs.platforms": Array(text.utf8)])

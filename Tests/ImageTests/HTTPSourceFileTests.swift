@@ -22,21 +22,6 @@ import Testing
 
     @Test(
         arguments: [
-            ("Sun, 06 Nov 1994 08:49:37 GMT", 784_111_777), ("Sunday, 06-Nov-94 08:49:37 GMT", 784_111_777),
-            ("Sunday, 06-Nov-94 08:49:37 UTC", 784_111_777), ("Sun Nov  6 08:49:37 1994", 784_111_777),
-            ("Thu, 01 Jan 1970 00:00:00 GMT", 0), ("Thu, 29 Feb 2024 12:00:00 GMT", 1_709_208_000),
-            ("Saturday, 19-Dec-26 00:00:00 UTC", 1_797_638_400), ("Thu, 31 Dec 2026 23:59:59 GMT", 1_798_761_599),
-            ("yesterday", nil), ("", nil), ("Wed, 29 Feb 2023 12:00:00 GMT", nil),
-            ("Sun, 06 Nov 1994 24:00:00 GMT", nil),
-            ("Sun, 06 Nov 1994 08:49:37 PST", nil), ("Sun, 06 Nov 1994 08:xx:49:37 GMT", nil),
-            ("Sun, 06 Nov 1904 08:49:37 GMT", nil),
-        ] as [(String, Int64?)])
-    func `times of HTTP headers are read in all their forms`(text: String, expected: Int64?) {
-        #expect(HTTPDate.seconds(text) == expected)
-    }
-
-    @Test(
-        arguments: [
             ("0640", 0o640), ("0o640", 0o640), ("416", 0o640), ("0x1A0", 0o640), ("0", 0o600), (nil, 0o600),
         ] as [(String?, UInt32)])
     func `permissions are read as Go writes numbers`(text: String?, expected: UInt32) throws {

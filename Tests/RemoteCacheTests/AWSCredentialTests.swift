@@ -1,4 +1,5 @@
 import Foundation
+import GoFormats
 import HTTP
 import Exporters
 import RegistryFixtures
@@ -64,7 +65,7 @@ import Testing
 
     /// STS, the container endpoint and IMDSv2 in one server.
     private static func services(expiring seconds: Int64) async throws -> LoopbackHTTPServer {
-        let expiry = Timestamp.text(seconds: Int64(Date().timeIntervalSince1970) + seconds)
+        let expiry = Timestamp(seconds: Int64(Date().timeIntervalSince1970) + seconds).rfc3339
         let json = #"{"AccessKeyId":"ID","SecretAccessKey":"KEY","Token":"SESSION","Expiration":"\#(expiry)"}"#
         let xml =
             "<Credentials><AccessKeyId>ID</AccessKeyId><SecretAccessKey>KEY</SecretAccessKey>"

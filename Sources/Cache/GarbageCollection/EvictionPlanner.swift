@@ -1,3 +1,4 @@
+package import GoFormats
 package import Interfaces
 
 /// Finds what has to go from a disk, and counts on another node's copy only if that node has promised to keep it.
@@ -34,7 +35,7 @@ package struct EvictionPlanner: Sendable {
     /// What comes next.
     ///
     /// - Throws: when a filter of a policy cannot be read.
-    package mutating func next() throws(UsageFilterError) -> Step {
+    package mutating func next() throws(FilterError) -> Step {
         while true {
             var plan = GCPlan(report, now: now)
             let hasRoom = try plan.follow(limits, on: report.diskBytes, for: room, isUrgent: isUrgent)

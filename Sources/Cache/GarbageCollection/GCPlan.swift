@@ -1,3 +1,4 @@
+package import GoFormats
 package import Interfaces
 
 /// What has to go from a disk, in the order in which it goes.
@@ -48,8 +49,8 @@ package struct GCPlan: Sendable {
     /// Adds what a policy lets go, until it is content.
     ///
     /// - Throws: when one of its filters cannot be read.
-    package mutating func apply(_ policy: GCPolicy) throws(UsageFilterError) {
-        let filter = try UsageFilter.parseUsage(policy.filters)
+    package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
+        let filter = try UsageFilter(policy.filters)
         guard !policy.isContent(total: total, free: free) else { return }
         let kept = family.withAncestors(
             of: records.indices.filter { !isGone[$0] && !isWanted($0, policy, filter) })
@@ -72,7 +73,7 @@ package struct GCPlan: Sendable {
     /// - Throws: when a filter of a policy cannot be read.
     package mutating func follow(
         _ limits: DiskLimits, on diskBytes: Int64, for room: Int64, isUrgent: Bool = false
-    ) throws(UsageFilterError) -> Bool {
+    ) throws(FilterError) -> Bool {
         guard diskBytes > 0 else { return true }
         // What other programs leave, whoever has it now.
         let share = total + free

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import HTTP
 internal import Exporters
 
@@ -112,7 +113,7 @@ actor AWSCredentials {
         guard let id = field("AccessKeyId"), let secret = field("SecretAccessKey") else {
             throw AWSCredentialError("the response of \(service) has no keys")
         }
-        let expires = field("Expiration").flatMap(Timestamp.parse)
+        let expires = field("Expiration").flatMap(Timestamp.init(rfc3339:))
         return (
             S3Options.Keys(id: id, secret: secret, sessionToken: field("Token")),
             expires.map { Date(timeIntervalSince1970: Double($0.seconds)) }

@@ -1,5 +1,6 @@
 internal import Foundation
 internal import Exporters
+internal import GoFormats
 package import OCI
 
 extension CacheConfig {
@@ -48,19 +49,12 @@ enum CacheTime {
     private static let none = "0001-01-01T00:00:00Z"
 
     static func text(_ nanoseconds: Int64?) -> String {
-        guard let nanoseconds else { return none }
-        let (seconds, rest) = nanoseconds.quotientAndRemainder(dividingBy: 1_000_000_000)
-        return rest < 0
-            ? Timestamp.text(seconds: seconds - 1, nanoseconds: UInt32(rest + 1_000_000_000))
-            : Timestamp.text(seconds: seconds, nanoseconds: UInt32(rest))
+        nanoseconds.map { Timestamp(unixNanoseconds: $0).rfc3339 } ?? none
     }
 
     /// Nil for the year 1, for what is no time, and for times that 64 bits do not hold.
     static func nanoseconds(_ text: String?) -> Int64? {
-        guard let text, text != none, let time = Timestamp.parse(text) else { return nil }
-        let (whole, isTooLong) = time.seconds.multipliedReportingOverflow(by: 1_000_000_000)
-        let (sum, isTooLongByRest) = whole.addingReportingOverflow(time.nanoseconds)
-        return isTooLong || isTooLongByRest ? nil : sum
+        text.flatMap(Timestamp.init(rfc3339:))?.unixNanoseconds
     }
 }
 

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import HTTP
 internal import Exporters
 internal import ImageSource
@@ -59,7 +60,7 @@ struct S3Cache: CacheReader, CacheWriter {
         let answer = try await send("HEAD", key(of: blob))
         guard answer.status != 404 else { return false }
         guard answer.status == 200 else { throw await requests.refusal(answer) }
-        if let written = answer.header("Last-Modified").flatMap(HTTPDate.seconds),
+        if let written = answer.header("Last-Modified").flatMap(Timestamp.init(httpDate:))?.seconds,
             Double(written) + place.refresh / .seconds(1) < Date().timeIntervalSince1970,
             blob.size < Self.objectBytesMax
         {
@@ -131,6 +132,6 @@ struct S3Cache: CacheReader, CacheWriter {
 
     /// The time as signatures have it: `20130524T000000Z`.
     private static func now() -> String {
-        Timestamp.text(seconds: Int64(Date().timeIntervalSince1970)).filter { $0 != "-" && $0 != ":" }
+        Timestamp(seconds: Int64(Date().timeIntervalSince1970)).rfc3339.filter { $0 != "-" && $0 != ":" }
     }
 }

@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import GoFormats
 package import OCI
 
 /// What is exported: one tree a platform, with what the frontend said about it.
@@ -54,11 +55,10 @@ package struct ExportInput: Sendable {
     /// A Boolean attribute in the forms that Go's `strconv.ParseBool` reads; empty is true, as in `push=`.
     package func flag(_ name: String, default fallback: Bool) throws(ExportError) -> Bool {
         guard let text = attributes[name] else { return fallback }
-        switch text {
-        case "", "1", "t", "T", "true", "TRUE", "True": return true
-        case "0", "f", "F", "false", "FALSE", "False": return false
-        default: throw .attribute(name, text, "use true or false")
+        guard let flag = text.isEmpty ? true : GoBool.parse(text) else {
+            throw .attribute(name, text, "use true or false")
         }
+        return flag
     }
 
     /// Whether the image has an index: for several platforms, and to tie statements to it.

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// What a client wants its provenance to be (`attest:provenance=…`).
 package struct ProvenanceOptions: Sendable, Hashable {
     /// The form of the predicate.
@@ -41,7 +43,7 @@ package struct ProvenanceOptions: Sendable, Hashable {
     package static func of(_ attributes: [String: String]) throws(ProvenanceError) -> ProvenanceOptions? {
         guard let text = names.lazy.compactMap({ attributes[$0] }).first else { return nil }
         var options = ProvenanceOptions()
-        for field in fields(text) where !field.isEmpty {
+        for field in CSVRecord.fields(of: text) ?? [text] where !field.isEmpty {
             let parts = field.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
             let (key, value) = (parts[0], parts.count > 1 ? parts[1] : "")
             if key == "disabled" {
@@ -74,25 +76,8 @@ package struct ProvenanceOptions: Sendable, Hashable {
     }
 
     private static func flag(_ key: String, _ value: String) throws(ProvenanceError) -> Bool {
-        switch value {
-        case "1", "t", "T", "true", "TRUE", "True": return true
-        case "0", "f", "F", "false", "FALSE", "False": return false
-        default: throw .flag(key, value)
-        }
-    }
-
-    /// The fields of one CSV line; a quoted field may have commas.
-    private static func fields(_ text: String) -> [String] {
-        var fields = [""]
-        var isQuoted = false
-        for character in text {
-            switch character {
-            case "\"": isQuoted.toggle()
-            case "," where !isQuoted: fields.append("")
-            default: fields[fields.count - 1].append(character)
-            }
-        }
-        return fields
+        guard let flag = GoBool.parse(value) else { throw .flag(key, value) }
+        return flag
     }
 }
 

@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 package import LLB
 internal import OCI
 
@@ -39,7 +40,7 @@ extension ProvenancePredicate {
         runDetails = RunDetails(
             builder: Builder(id: options.builderID),
             metadata: Metadata(
-                invocationId: run.id, startedOn: Self.text(of: run.started), finishedOn: Self.text(of: run.finished),
+                invocationId: run.id, startedOn: Timestamp(unixNanoseconds: run.started).rfc3339FixedWidth, finishedOn: Timestamp(unixNanoseconds: run.finished).rfc3339FixedWidth,
                 details: details, isHermetic: facts.namesAllSources && !facts.usesNetwork ? true : nil,
                 completeness: Completeness(request: isWhole, resolvedDependencies: facts.namesAllSources),
                 isReproducible: options.isReproducible ? true : nil))
@@ -60,14 +61,6 @@ extension ProvenancePredicate {
         }
         runDetails.metadata.details.layers = blobs.isEmpty ? nil : blobs
         runDetails.metadata.details.layerNames = names.isEmpty ? nil : names
-    }
-
-    /// RFC 3339 in UTC with all digits.
-    static func text(of nanoseconds: Int64) -> String {
-        let (seconds, rest) = nanoseconds.quotientAndRemainder(dividingBy: 1_000_000_000)
-        let whole = Date(timeIntervalSince1970: Double(seconds)).formatted(.iso8601)
-        let digits = String(max(0, rest))
-        return whole.dropLast() + "." + String(repeating: "0", count: 9 - digits.count) + digits + "Z"
     }
 
     /// The predicate as JSON, in the form that the options ask for.

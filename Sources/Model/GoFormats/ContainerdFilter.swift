@@ -102,7 +102,8 @@ package struct ContainerdFilter: Sendable {
         }
 
         private mutating func test(of field: String, bound: BoundParser) throws(FilterError) -> Term.Test {
-            switch rest.removePrefix(while: "=!~<>".contains) {
+            let isOrdering = rest.first == "<" || rest.first == ">"
+            switch rest.removePrefix(while: (isOrdering ? "<>=" : "=!~").contains) {
             case "": return .present
             case "==": return .equal(try value())
             case "!=": return .unequal(try value())

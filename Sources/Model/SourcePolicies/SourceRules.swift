@@ -1,3 +1,4 @@
+internal import GoFormats
 package import LLB
 
 /// Several policies, ready to be asked about sources: each has to let a source pass.
@@ -8,31 +9,34 @@ package struct SourceRules: Sendable {
     /// Most conversions of one source; rules may convert in a circle.
     static let conversionsMax = 20
 
+    /// An invalid pattern fails only the sources that are checked against it.
+    private typealias Pattern = Result<GoRegexp, SourcePolicyError>
+
     private struct Rule: Sendable {
         var rule: SourcePolicy.Rule
-        var pattern: Result<LinearRegex, SourcePolicyError>?
-        var constraints: [Result<LinearRegex, SourcePolicyError>?]
+        var pattern: Pattern?
+        var constraints: [Pattern?]
 
         init(_ rule: SourcePolicy.Rule) {
             self.rule = rule
-            let identifier = rule.selector.identifier
             pattern =
                 switch rule.selector.match {
-                case .wildcard: Self.compile { () throws(RegexError) in try LinearRegex(wildcard: identifier) }
-                case .regex: Self.compile { () throws(RegexError) in try LinearRegex(identifier) }
+                case .wildcard: Self.compile(wildcard: rule.selector.identifier)
+                case .regex: Self.compile(rule.selector.identifier)
                 case .exact, .unknown: nil
                 }
-            constraints = rule.selector.constraints.map { constraint in
-                guard constraint.condition == .matches else { return nil }
-                return Self.compile { () throws(RegexError) in try LinearRegex(constraint.value) }
-            }
+            constraints = rule.selector.constraints.map { $0.condition == .matches ? Self.compile($0.value) : nil }
         }
 
-        /// A bad pattern fails the sources that it is asked about, not the build that has none of them.
-        private static func compile(
-            _ body: () throws(RegexError) -> LinearRegex
-        ) -> Result<LinearRegex, SourcePolicyError> {
-            do { return .success(try body()) } catch { return .failure(.badPattern("\(error)")) }
+        private static func compile(_ pattern: String) -> Pattern {
+            do { return .success(try GoRegexp(pattern)) } catch { return .failure(.badPattern("\(error)")) }
+        }
+
+        /// Each `*` matches any text and is a capture group.
+        private static func compile(wildcard: String) -> Pattern {
+            guard !wildcard.contains("**") else { return .failure(.badPattern("invalid wildcard: \"**\"")) }
+            let literals = wildcard.unicodeScalars.split(separator: "*", omittingEmptySubsequences: false)
+            return compile("^" + literals.map { GoRegexp.quote(String($0)) }.joined(separator: "(.*)") + "$")
         }
     }
 
@@ -91,44 +95,27 @@ package struct SourceRules: Sendable {
         }
         if selector.identifier == source.identifier { return true }
         if case .unknown(let match) = selector.match { throw .unknownMatch(match) }
-        return try pattern(of: rule)?.matches(source.identifier) ?? false
+        return try rule.pattern?.get().matches(source.identifier) ?? false
     }
-
-    private static func pattern(of rule: Rule) throws(SourcePolicyError) -> LinearRegex? { try rule.pattern?.get() }
 
     /// Nil when the source is already what the rule makes of it.
     private static func convert(_ source: Pb_SourceOp, by rule: Rule) throws(SourcePolicyError) -> Pb_SourceOp? {
         guard let update = rule.rule.update else { throw .withoutDestination }
         let template = update.identifier.isEmpty ? rule.rule.selector.identifier : update.identifier
-        let destination =
-            switch rule.rule.selector.match {
-            case .exact: template
-            case .regex: try pattern(of: rule)?.replacing(in: source.identifier, with: template) ?? template
-            case .wildcard: try pattern(of: rule)?.expanding(template, for: source.identifier) ?? source.identifier
-            case .unknown(let match): throw .unknownMatch(match)
-            }
+        let pattern = try rule.pattern?.get()
+        if case .unknown(let match) = rule.rule.selector.match { throw .unknownMatch(match) }
+        let destination: String
+        do {
+            destination =
+                rule.rule.selector.match == .wildcard
+                ? try pattern?.expanding(template, for: source.identifier) ?? source.identifier
+                : try pattern?.replacingAll(in: source.identifier, with: template) ?? template
+        } catch {
+            throw .badPattern("\(error)")
+        }
         var result = source
         if !destination.isEmpty { result.identifier = destination }
         result.attrs.merge(update.attributes) { _, new in new }
         return result == source ? nil : result
-    }
-}
-
-extension LinearRegex {
-    /// A text in which each `*` takes anything and is a group.
-    init(wildcard: String) throws(RegexError) {
-        guard !wildcard.contains("**") else {
-            throw RegexError(pattern: wildcard, reason: "invalid wildcard: \"**\"")
-        }
-        var pattern = "^"
-        for scalar in wildcard.unicodeScalars {
-            if scalar == "*" {
-                pattern += "(.*)"
-            } else {
-                if scalar.isASCII, !ScalarSet.word.contains(scalar), scalar.value > 0x20 { pattern += "\\" }
-                pattern.unicodeScalars.append(scalar)
-            }
-        }
-        try self.init(pattern + "$")
     }
 }

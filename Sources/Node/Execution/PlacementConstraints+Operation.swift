@@ -1,4 +1,4 @@
-internal import GarbageCollection
+internal import GoFormats
 package import LLB
 internal import OCI
 package import Solver
@@ -24,17 +24,17 @@ extension PlacementConstraints {
     }
 
     private static func conditions(of filter: String) throws(VertexFailure) -> [LabelConstraint] {
-        let terms: [UsageFilter.Term]
-        do { terms = try UsageFilter.terms(of: filter) } catch {
+        let terms: [ContainerdFilter.Term]
+        do { terms = try ContainerdFilter([filter]).alternatives[0] } catch {
             throw VertexFailure("invalid worker constraint: \(error)")
         }
         return try terms.map { term throws(VertexFailure) in
             switch term.test {
             case .present: try LabelConstraint(field: term.field, .exists)
-            case .absent: throw VertexFailure("invalid worker constraint: \(filter)")
+            case .absent, .ordered: throw VertexFailure("invalid worker constraint: \(filter)")
             case .equal(let value): try LabelConstraint(field: term.field, .equals, value)
             case .unequal(let value): try LabelConstraint(field: term.field, .differs, value)
-            case .pattern(let pattern): try LabelConstraint(field: term.field, .matches, pattern)
+            case .pattern(let regexp): try LabelConstraint(field: term.field, .matches, regexp.pattern)
             }
         }
     }

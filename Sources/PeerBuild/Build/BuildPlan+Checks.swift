@@ -1,6 +1,7 @@
 internal import Client
 internal import DockerfileFrontend
 internal import Foundation
+internal import GoFormats
 internal import OCI
 
 /// What is refused before a node is asked.
@@ -23,7 +24,7 @@ extension BuildPlan {
         try require("--priority", [options.priority], "low, normal or high") { ["low", "normal", "high"].contains($0) }
         try require("--max-parallelism", [options.maxParallelism], "1 or more") { Int($0) ?? 0 > 0 }
         try require("--timeout", [options.timeout], "a time such as 90s, 30m or 1h30m") {
-            $0.wholeMatch(of: /([0-9]+[hms]?)+/) != nil
+            GoDuration.parse($0) != nil
         }
         try require("--constraint", options.constraints, "KEY=VALUE or KEY!=VALUE") {
             $0.split(separator: ",").allSatisfy { $0.contains("=") && !$0.hasPrefix("=") && !$0.hasPrefix("!=") }

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// A flag's value such as `type=oci,"dest=a,b.tar"`: comma-separated fields, quoted as CSV has it.
 struct CSVFields: Hashable {
     private(set) var fields: [Field] = []
@@ -38,27 +40,9 @@ struct CSVFields: Hashable {
     }
 
     private static func split(_ text: String, flag: String) throws(BuildPlanError) -> [String] {
-        var parts: [String] = []
-        var current = ""
-        var isQuoted = false
-        var rest = Substring(text)
-        while let character = rest.popFirst() {
-            if character == "\"" {
-                if isQuoted, rest.first == "\"" {
-                    current.append("\"")
-                    rest.removeFirst()
-                } else {
-                    isQuoted.toggle()
-                }
-            } else if character == ",", !isQuoted {
-                parts.append(current)
-                current = ""
-            } else {
-                current.append(character)
-            }
+        guard let parts = CSVRecord.fields(of: text) else {
+            throw BuildPlanError(usage: "\(flag) \(text): a quote is not closed")
         }
-        guard !isQuoted else { throw BuildPlanError(usage: "\(flag) \(text): a quote is not closed") }
-        parts.append(current)
         guard !parts.contains("") else { throw BuildPlanError(usage: "\(flag) \(text): a field is empty") }
         return parts
     }

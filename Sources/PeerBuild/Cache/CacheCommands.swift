@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import GoFormats
 internal import Protos
 internal import GarbageCollection
 
@@ -64,18 +65,9 @@ struct CacheNodes: ParsableArguments {
 struct SizeArgument: ExpressibleByArgument, Hashable {
     let bytes: Int64
 
-    private static let units: [(suffix: String, factor: Double)] = [
-        ("kib", 1_024), ("mib", 1_048_576), ("gib", 1_073_741_824), ("tib", 1_099_511_627_776), ("kb", 1e3),
-        ("mb", 1e6), ("gb", 1e9), ("tb", 1e12), ("k", 1_024), ("m", 1_048_576), ("g", 1_073_741_824), ("b", 1),
-    ]
-
     init?(argument: String) {
-        let text = argument.lowercased()
-        let unit = Self.units.first { text.hasSuffix($0.suffix) }
-        let number = Double(text.dropLast(unit?.suffix.count ?? 0)) ?? -1
-        let value = number * (unit?.factor ?? 1)
-        guard value >= 0, value < 9e18 else { return nil }
-        bytes = Int64(value)
+        guard let bytes = ByteSize.parse(argument, units: .decimal) else { return nil }
+        self.bytes = bytes
     }
 }
 
@@ -98,24 +90,8 @@ extension DiskSpace {
 struct DurationArgument: ExpressibleByArgument, Hashable {
     let nanoseconds: Int64
 
-    private static let units: [(suffix: String, seconds: Double)] = [
-        ("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 0.001), ("h", 3_600), ("m", 60), ("s", 1),
-    ]
-
     init?(argument: String) {
-        var rest = argument[...]
-        var seconds = 0.0
-        guard !rest.isEmpty else { return nil }
-        while !rest.isEmpty {
-            let digits = rest.prefix { $0.isNumber || $0 == "." }
-            rest = rest.dropFirst(digits.count)
-            guard let number = Double(digits), let unit = Self.units.first(where: { rest.hasPrefix($0.suffix) }) else {
-                return nil
-            }
-            seconds += number * unit.seconds
-            rest = rest.dropFirst(unit.suffix.count)
-        }
-        guard seconds < 9e9 else { return nil }
-        nanoseconds = Int64(seconds * 1e9)
+        guard let duration = GoDuration.parse(argument) else { return nil }
+        nanoseconds = Int64(duration.attoseconds / 1_000_000_000)
     }
 }

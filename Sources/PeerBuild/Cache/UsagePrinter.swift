@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import GoFormats
 internal import Protos
 internal import Foundation
 internal import Synchronization
@@ -38,7 +39,7 @@ final class UsagePrinter: Sendable {
     private func take(_ news: Peerbuild_V1_NodeUsage) {
         let ended = report.withLock { $0.take(news) }
         if case .record(let record) = news.event, purpose == .removed, format == .table {
-            Terminal.printResult(TextTable.paragraph("\(news.node)  \(record.id)  \(TextTable.bytes(record.size))"))
+            Terminal.printResult(TextTable.paragraph("\(news.node)  \(record.id)  \(ByteSize.format(record.size))"))
         }
         guard let ended else { return }
         if let reason = ended.error ?? ended.absence { Terminal.printError("peerbuild: node \(ended.node): \(reason)") }

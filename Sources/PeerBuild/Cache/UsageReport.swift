@@ -1,4 +1,5 @@
 internal import Client
+internal import GoFormats
 internal import Protos
 internal import Foundation
 
@@ -72,13 +73,13 @@ struct UsageReport: Sendable, Hashable {
     func nodeTable(_ purpose: Purpose, columns: Int = Terminal.resultColumns) -> String {
         let nodes = sorted.filter { $0.absence == nil && ($0.error == nil || !$0.records.isEmpty) }
         let rows = nodes.map { node in
-            [node.node, "\(node.records.count)", TextTable.bytes(node.size)]
-                + (purpose == .kept ? [TextTable.bytes(node.reclaimable)] : [])
-                + [node.diskSize > 0 ? TextTable.bytes(node.diskFree) : "-"]
+            [node.node, "\(node.records.count)", ByteSize.format(node.size)]
+                + (purpose == .kept ? [ByteSize.format(node.reclaimable)] : [])
+                + [node.diskSize > 0 ? ByteSize.format(node.diskFree) : "-"]
         }
         let header = ["NODE"] + (purpose == .kept ? ["RECORDS", "SIZE", "RECLAIMABLE"] : ["REMOVED", "SIZE"])
         let size = nodes.reduce(Int64(0)) { $0.saturatingAdd($1.size) }
-        return TextTable.format(header + ["DISK FREE"], rows, columns: columns) + "\nTotal: \(TextTable.bytes(size))"
+        return TextTable.format(header + ["DISK FREE"], rows, columns: columns) + "\nTotal: \(ByteSize.format(size))"
     }
 
     private var sorted: [Node] { nodes.values.sorted { $0.node < $1.node } }
@@ -115,7 +116,7 @@ extension UsageReport.Record {
 
     func cells(now: TimeInterval) -> [String] {
         [
-            id, type, inUse ? "false" : "true", TextTable.bytes(size),
+            id, type, inUse ? "false" : "true", ByteSize.format(size),
             TextTable.age(now - lastUsedAt.timeIntervalSince1970), ScreenText.cut(description, to: Self.descriptionMax),
         ]
     }

@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import GoFormats
 internal import Protos
 internal import Foundation
 
@@ -25,7 +26,7 @@ struct ExplainCommand: AsyncParsableCommand {
         let rows = response.vertices.map { vertex in
             [
                 vertex.node, vertex.outcome, String(format: "%.1fs", vertex.seconds),
-                TextTable.bytes(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
+                ByteSize.format(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
                 ScreenText.cut(vertex.name, to: columns),
                 vertex.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " "),
             ]
@@ -36,17 +37,17 @@ struct ExplainCommand: AsyncParsableCommand {
         let kinds = [
             ("shared", response.bytesDeduplicated), ("resumed", response.bytesResumed),
             ("left out", response.bytesLeftOut),
-        ].map { "\($0.0) \(TextTable.bytes(Int64(clamping: $0.1)))" }.joined(separator: ", ")
+        ].map { "\($0.0) \(ByteSize.format(Int64(clamping: $0.1)))" }.joined(separator: ", ")
         let saved = Int64(clamping: response.bytesDeduplicated &+ response.bytesResumed &+ response.bytesLeftOut)
         let served = response.bytesServed.sorted { $0.key < $1.key }
-            .map { "\($0.key) \(TextTable.bytes(Int64(clamping: $0.value)))" }.joined(separator: ", ")
+            .map { "\($0.key) \(ByteSize.format(Int64(clamping: $0.value)))" }.joined(separator: ", ")
         let sums = """
             executed \(response.executed), cached \(response.cached), \
-            moved \(TextTable.bytes(Int64(clamping: response.bytesPulled)))\
+            moved \(ByteSize.format(Int64(clamping: response.bytesPulled)))\
             \(served.isEmpty ? "" : " (served by \(served))"), \
-            early \(TextTable.bytes(Int64(clamping: response.bytesPrefetched))), \
-            saved \(TextTable.bytes(saved)) (\(kinds)), \
-            registries \(TextTable.bytes(Int64(clamping: response.registryBytes))), \
+            early \(ByteSize.format(Int64(clamping: response.bytesPrefetched))), \
+            saved \(ByteSize.format(saved)) (\(kinds)), \
+            registries \(ByteSize.format(Int64(clamping: response.registryBytes))), \
             amplification \(String(format: "%.2f", amplification))
             """
         let attemptsYield: TextTable.Yield = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
@@ -62,6 +63,6 @@ struct ExplainCommand: AsyncParsableCommand {
         let score = String(format: "%.1f", candidate.scoreSeconds)
         let queue = String(format: "%.1f", candidate.queueDelaySeconds)
         return
-            "\(candidate.node):\(score)s(queue \(queue)s, pull \(TextTable.bytes(Int64(clamping: candidate.bytesToPull))))"
+            "\(candidate.node):\(score)s(queue \(queue)s, pull \(ByteSize.format(Int64(clamping: candidate.bytesToPull))))"
     }
 }

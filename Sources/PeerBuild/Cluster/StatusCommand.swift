@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import GoFormats
 internal import Protos
 internal import Foundation
 
@@ -198,8 +199,8 @@ extension StatusReport.Member {
         row.append(hasLoad ? String(format: "%.1fs", loadAgeSeconds) : "-")
         row += ["\(running)/\(slots)", "\(queued)"]
         row.append(hasLoad ? "\(Int((cpuBusy * 100).rounded()))%" : "-")
-        row += [memoryFree, diskFree].map { $0 > 0 ? TextTable.bytes(Int64(clamping: $0)) : "-" }
-        row += ["\(cacheKeys)", TextTable.bytes(Int64(clamping: cacheBytes))]
+        row += [memoryFree, diskFree].map { $0 > 0 ? ByteSize.format(Int64(clamping: $0)) : "-" }
+        row += ["\(cacheKeys)", ByteSize.format(Int64(clamping: cacheBytes))]
         row.append(platforms.joined(separator: ","))
         row.append(labels.sorted { $0.key < $1.key }.map { "\($0.key)=\($0.value)" }.joined(separator: ","))
         return row
@@ -231,6 +232,6 @@ extension StatusReport.Counters {
             ("by leaving out", layerBytesLeftOut),
         ]
         guard parts.contains(where: { $0.1 > 0 }) else { return nil }
-        return "moved: " + parts.map { "\($0.0) \(TextTable.bytes(Int64(clamping: $0.1)))" }.joined(separator: ", ")
+        return "moved: " + parts.map { "\($0.0) \(ByteSize.format(Int64(clamping: $0.1)))" }.joined(separator: ", ")
     }
 }

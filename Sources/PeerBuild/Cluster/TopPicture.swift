@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 
 /// The cluster as `peerbuild top` draws it, from the stream of the live page.
 struct TopPicture {
@@ -89,8 +90,8 @@ struct TopPicture {
         return [
             Self.cut(name, Self.nameWidth), "\(running.count { $0.node == name })/\(member.item.slots ?? 0)",
             "\(queued.count { $0.node == name })",
-            pulls.isEmpty ? "-" : TextTable.bytes(pulls.reduce(0) { $0 &+ ($1.bytes ?? 0) }),
-            own?.free.map(TextTable.bytes) ?? "-",
+            pulls.isEmpty ? "-" : ByteSize.format(pulls.reduce(0) { $0 &+ ($1.bytes ?? 0) }),
+            own?.free.map { ByteSize.format($0) } ?? "-",
             own?.drain.map { String($0.trimmingPrefix("node \(name) is ")) } ?? state,
         ]
     }

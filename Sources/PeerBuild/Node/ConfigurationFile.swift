@@ -1,5 +1,6 @@
 internal import GarbageCollection
 internal import Foundation
+internal import GoFormats
 internal import HTTP
 internal import Registry
 internal import TOMLKit
@@ -159,7 +160,7 @@ struct ConfigurationFile {
             case "all": policy.takesAll = boolValue(value, place) ?? false
             case "filters":
                 policy.filters = stringValues(value, place) ?? []
-                do throws(UsageFilterError) { _ = try UsageFilter.parseUsage(policy.filters) } catch {
+                do throws(FilterError) { _ = try UsageFilter(policy.filters) } catch {
                     settings.remarks.append("\(origin(place)): \(error); this policy is ignored")
                     return nil
                 }

@@ -1,5 +1,5 @@
 internal import ClusterModel
-internal import SourcePolicies
+internal import GoFormats
 
 /// A condition on a node's id or on one of its labels, with the semantics of containerd's filters.
 package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
@@ -18,7 +18,7 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
     package let comparison: Operator
     package let value: String
     /// Patterns come from clients, so matching has to take linear time.
-    private let regex: LinearRegex?
+    private let regex: GoRegexp?
 
     /// Creates a condition on a field.
     ///
@@ -30,7 +30,7 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
         self.field = field
         self.comparison = comparison
         self.value = value
-        do { regex = comparison == .matches ? try LinearRegex(value) : nil } catch {
+        do { regex = comparison == .matches ? try GoRegexp(value) : nil } catch {
             throw VertexFailure("invalid worker constraint on \(field): \(error)")
         }
     }

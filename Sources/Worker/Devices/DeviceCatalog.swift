@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 
 /// The devices that specifications on this machine name, and which of them a step gets.
@@ -38,8 +39,7 @@ package struct DeviceCatalog: Sendable {
                         file: index)
                     entry.isAllowed =
                         allowed.contains(device.name) || allowed.contains(String(entry.kind))
-                        || ["1", "t", "T", "true", "TRUE", "True"].contains(
-                            device.annotations[Self.allowAnnotation] ?? "")
+                        || GoBool.parse(device.annotations[Self.allowAnnotation] ?? "") == true
                     found[device.name] = seen.insert(device.name).inserted ? entry : nil
                 }
                 index += 1

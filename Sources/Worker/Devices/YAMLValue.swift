@@ -1,23 +1,28 @@
-/// A document in the part of YAML in which device specifications are written, which includes JSON.
-///
-/// Scalars stay texts. Anchors, tags and texts of several lines are refused.
-indirect enum YAMLValue: Hashable, Sendable {
+internal import CYAML
+
+/// A YAML or JSON document, parsed by libyaml. Scalars stay text, tags are ignored, and aliases are expanded.
+enum YAMLValue: Hashable, Sendable {
     case null
     case text(String)
     case list([YAMLValue])
     case map([String: YAMLValue])
 
-    /// Deepest nesting; bounds the stack.
-    static let depthMax = 32
-
+    /// Parses the first document of the text.
     init(parsing text: String) throws(YAMLError) {
-        var lines = try YAMLLines(text)
-        guard let first = lines.current else {
-            self = .null
-            return
+        // libyaml keeps pointers to the parser and to its input.
+        let parser = UnsafeMutablePointer<yaml_parser_t>.allocate(capacity: 1)
+        let input = UnsafeMutableBufferPointer<UInt8>.allocate(capacity: text.utf8.count + 1)
+        defer {
+            parser.deallocate()
+            input.deallocate()
         }
-        self = try lines.block(indent: first.indent, depth: 0)
-        if let rest = lines.current { throw YAMLError(line: rest.number, reason: "this line belongs to nothing") }
+        guard yaml_parser_initialize(parser) == 1 else { throw YAMLError(line: 1, reason: "out of memory") }
+        defer { yaml_parser_delete(parser) }
+        yaml_parser_set_input_string(parser, input.baseAddress, input.initialize(fromContentsOf: text.utf8))
+        var reader = YAMLReader(parser: parser)
+        self = try reader.next(depth: 0) ?? .null
+        // Reads the end of the document, which reports trailing text.
+        _ = try reader.next(depth: 0)
     }
 
     subscript(key: String) -> YAMLValue? {
@@ -26,7 +31,7 @@ indirect enum YAMLValue: Hashable, Sendable {
     }
 }
 
-/// Why a text cannot be read, and where.
+/// A syntax error or an exceeded limit in a YAML document.
 struct YAMLError: Error, CustomStringConvertible {
     var line: Int
     var reason: String
@@ -34,289 +39,85 @@ struct YAMLError: Error, CustomStringConvertible {
     var description: String { "line \(line): \(reason)" }
 }
 
-/// Lines with their indentation, read from the first to the last.
-private struct YAMLLines {
-    struct Line {
-        var number: Int
-        var indent: Int
-        /// Without indentation, comment and space at its end.
-        var text: Substring
-    }
+/// Builds values from libyaml's events. libyaml's own document loader limits neither nesting nor aliases.
+private struct YAMLReader {
+    /// Limits recursion, also through aliases.
+    private static let depthMax = 32
+    /// Limits the size of a document with all aliases expanded, counting one per value and per byte of a scalar.
+    private static let sizeMax = 16 << 20
 
-    private var lines: ArraySlice<Line>
+    private let parser: UnsafeMutablePointer<yaml_parser_t>
+    private var anchors: [String: (value: YAMLValue, size: Int, height: Int)] = [:]
+    private var size = 0
+    /// The greatest depth within the current value.
+    private var deepest = 0
+    private var line = 1
 
-    var current: Line? { lines.first }
+    init(parser: UnsafeMutablePointer<yaml_parser_t>) { self.parser = parser }
 
-    init(_ text: String) throws(YAMLError) {
-        var lines: [Line] = []
-        for (index, line) in text.split(omittingEmptySubsequences: false, whereSeparator: \.isNewline).enumerated() {
-            let content = line.drop { $0 == " " }
-            let bare = Self.withoutComment(content)
-            guard !bare.isEmpty, bare != "---", bare != "..." else { continue }
-            let indent = line.count - content.count
-            guard bare.first != "\t" || "{[".contains(lines.first?.text.first ?? " ") else {
-                throw YAMLError(line: index + 1, reason: "tabs do not indent")
-            }
-            lines.append(Line(number: index + 1, indent: indent, text: bare))
+    /// Returns the next value, or nil at the end of the enclosing collection or document.
+    mutating func next(depth: Int) throws(YAMLError) -> YAMLValue? {
+        var event = yaml_event_t()
+        guard yaml_parser_parse(parser, &event) == 1 else {
+            line = parser.pointee.problem_mark.line + 1
+            throw error(parser.pointee.problem.map { String(cString: $0) } ?? "out of memory")
         }
-        self.lines = lines[...]
-    }
-
-    private static func withoutComment(_ text: Substring) -> Substring {
-        var quote: Character?
-        var previous: Character = " "
-        var end = text.endIndex
-        for index in text.indices {
-            let character = text[index]
-            if let open = quote {
-                if character == open, open == "'" || previous != "\\" { quote = nil }
-                previous = previous == "\\" ? " " : character
-                continue
-            }
-            if character == "\"" || character == "'", " \t:,[{-".contains(previous) { quote = character }
-            if character == "#", previous.isWhitespace {
-                end = index
-                break
-            }
-            previous = character
+        defer { yaml_event_delete(&event) }
+        line = event.start_mark.line + 1
+        let (sizeBefore, deepestBefore) = (size, deepest)
+        deepest = 0
+        defer { deepest = max(deepest, deepestBefore) }
+        try count(size: 1, depth: depth)
+        let value: YAMLValue
+        var anchor: UnsafeMutablePointer<yaml_char_t>?
+        switch event.type {
+        case YAML_STREAM_START_EVENT, YAML_DOCUMENT_START_EVENT: return try next(depth: depth)
+        case YAML_ALIAS_EVENT:
+            let name = String(cString: event.data.alias.anchor)
+            guard let known = anchors[name] else { throw error("unknown anchor \(name)") }
+            try count(size: known.size, depth: depth + known.height)
+            value = known.value
+        case YAML_SCALAR_EVENT:
+            let scalar = event.data.scalar
+            try count(size: scalar.length, depth: depth)
+            let text = String(decoding: UnsafeBufferPointer(start: scalar.value, count: scalar.length), as: UTF8.self)
+            let isNull = scalar.plain_implicit == 1 && ["", "~", "null", "Null", "NULL"].contains(text)
+            (value, anchor) = (isNull ? .null : .text(text), scalar.anchor)
+        case YAML_SEQUENCE_START_EVENT:
+            var items: [YAMLValue] = []
+            while let item = try next(depth: depth + 1) { items.append(item) }
+            (value, anchor) = (.list(items), event.data.sequence_start.anchor)
+        case YAML_MAPPING_START_EVENT:
+            (value, anchor) = (.map(try members(depth: depth + 1)), event.data.mapping_start.anchor)
+        default: return nil
         }
-        var result = text[..<end]
-        while result.last?.isWhitespace == true { result.removeLast() }
-        return result
-    }
-
-    // MARK: Blocks
-
-    mutating func block(indent: Int, depth: Int) throws(YAMLError) -> YAMLValue {
-        guard let line = current else { return .null }
-        guard depth < YAMLValue.depthMax else { throw YAMLError(line: line.number, reason: "it nests too deeply") }
-        if Self.isItem(line.text) { return try list(indent: indent, depth: depth) }
-        if Self.key(of: line.text) != nil { return try map(indent: indent, depth: depth) }
-        lines.removeFirst()
-        return try scalar(line.text, of: line)
-    }
-
-    private static func isItem(_ text: Substring) -> Bool { text == "-" || text.hasPrefix("- ") }
-
-    private mutating func list(indent: Int, depth: Int) throws(YAMLError) -> YAMLValue {
-        var items: [YAMLValue] = []
-        while let line = current, line.indent == indent, Self.isItem(line.text) {
-            let rest = line.text.dropFirst().drop { $0 == " " }
-            if rest.isEmpty {
-                lines.removeFirst()
-                items.append(try nested(below: indent, depth: depth))
-            } else {
-                // What follows the dash is a block that begins there.
-                let inner = indent + line.text.count - rest.count
-                lines[lines.startIndex] = Line(number: line.number, indent: inner, text: rest)
-                items.append(try block(indent: inner, depth: depth + 1))
-            }
-        }
-        return .list(items)
-    }
-
-    private mutating func map(indent: Int, depth: Int) throws(YAMLError) -> YAMLValue {
-        var members: [String: YAMLValue] = [:]
-        while let line = current, line.indent == indent, let (name, rest) = Self.key(of: line.text) {
-            lines.removeFirst()
-            guard case .text(let key) = try scalar(name, of: line), members[key] == nil else {
-                throw YAMLError(line: line.number, reason: "\(name) is no key, or is there twice")
-            }
-            if !rest.isEmpty {
-                members[key] = try scalar(rest, of: line)
-            } else if let next = current, next.indent == indent, Self.isItem(next.text) {
-                members[key] = try list(indent: indent, depth: depth + 1)
-            } else {
-                members[key] = try nested(below: indent, depth: depth)
-            }
-        }
-        return .map(members)
-    }
-
-    private mutating func nested(below indent: Int, depth: Int) throws(YAMLError) -> YAMLValue {
-        guard let next = current, next.indent > indent else { return .null }
-        return try block(indent: next.indent, depth: depth + 1)
-    }
-
-    /// `KEY: VALUE` in its parts; nil for anything else.
-    private static func key(of text: Substring) -> (name: Substring, rest: Substring)? {
-        guard let first = text.first, !"{[".contains(first) else { return nil }
-        var index = text.startIndex
-        if first == "\"" || first == "'" {
-            guard let end = text.dropFirst().firstIndex(of: first) else { return nil }
-            index = text.index(after: end)
-        }
-        while index < text.endIndex {
-            let after = text.index(after: index)
-            if text[index] == ":", after == text.endIndex || text[after] == " " {
-                return (text[..<index], text[after...].drop { $0 == " " })
-            }
-            if first == "\"" || first == "'" { return nil }
-            index = after
-        }
-        return nil
-    }
-
-    // MARK: Scalars
-
-    /// A value that begins on a line; one in brackets may go on on the next ones.
-    private mutating func scalar(_ text: Substring, of line: Line) throws(YAMLError) -> YAMLValue {
-        var text = String(text)
-        let isFlow = text.hasPrefix("{") || text.hasPrefix("[")
-        if isFlow {
-            var brackets = Brackets()
-            brackets.read(text)
-            while brackets.areOpen, let next = lines.popFirst() {
-                let more = "\n" + next.text
-                brackets.read(more)
-                text += more
-            }
-        }
-        var reader = FlowReader(text, line: line.number)
-        return isFlow ? try reader.document() : try reader.plain(text)
-    }
-}
-
-/// Counts the brackets outside quotes of a text that comes in pieces.
-private struct Brackets {
-    private var depth = 0
-    private var quote: Character?
-    private var isEscaped = false
-
-    /// Whether one has no counterpart yet.
-    var areOpen: Bool { depth > 0 }
-
-    mutating func read(_ text: String) {
-        for character in text {
-            if let open = quote {
-                if !isEscaped, character == open { quote = nil }
-                isEscaped = character == "\\" && !isEscaped && open == "\""
-            } else if character == "\"" || character == "'" {
-                quote = character
-            } else if "{[".contains(character) {
-                depth += 1
-            } else if "}]".contains(character) {
-                depth -= 1
-            }
-        }
-    }
-}
-
-/// Values in brackets, as in JSON, and single scalars.
-private struct FlowReader {
-    private let characters: [Character]
-    private let line: Int
-    private var index = 0
-
-    init(_ text: String, line: Int) {
-        characters = Array(text)
-        self.line = line
-    }
-
-    private func error(_ reason: String) -> YAMLError { YAMLError(line: line, reason: reason) }
-
-    /// A scalar that has its line to itself.
-    mutating func plain(_ text: String) throws(YAMLError) -> YAMLValue {
-        guard let first = text.first, first == "\"" || first == "'" else {
-            guard let first = text.first, !"&*!|>%@`".contains(first) else {
-                throw error("\(text) is of a kind that is not read here; write the value out in one line")
-            }
-            return ["~", "null"].contains(text) ? .null : .text(text)
-        }
-        return try document()
-    }
-
-    mutating func document() throws(YAMLError) -> YAMLValue {
-        let value = try value(depth: 0)
-        skipSpace()
-        guard index == characters.count else { throw error("there is more behind a value") }
+        if let anchor { anchors[String(cString: anchor)] = (value, size - sizeBefore, deepest - depth) }
         return value
     }
 
-    private mutating func skipSpace() { while index < characters.count, characters[index].isWhitespace { index += 1 } }
-
-    private mutating func take(_ character: Character) -> Bool {
-        skipSpace()
-        guard index < characters.count, characters[index] == character else { return false }
-        index += 1
-        return true
-    }
-
-    private mutating func value(depth: Int) throws(YAMLError) -> YAMLValue {
-        guard depth < YAMLValue.depthMax else { throw error("it nests too deeply") }
-        if take("[") {
-            var items: [YAMLValue] = []
-            while !take("]") {
-                items.append(try value(depth: depth + 1))
-                guard take(",") || characters[safe: index] == "]" else { throw error("a comma or ] is missing") }
-            }
-            return .list(items)
-        }
-        guard take("{") else { return try scalar() }
+    private mutating func members(depth: Int) throws(YAMLError) -> [String: YAMLValue] {
         var members: [String: YAMLValue] = [:]
-        while !take("}") {
-            guard case .text(let key) = try scalar(), take(":") else { throw error("a key or its colon is missing") }
-            members[key] = try value(depth: depth + 1)
-            skipSpace()
-            guard take(",") || characters[safe: index] == "}" else { throw error("a comma or } is missing") }
+        while let key = try next(depth: depth) {
+            guard case .text(let name) = key else { throw error("a key must be a string") }
+            guard members[name] == nil else { throw error("duplicate key \(name)") }
+            members[name] = try next(depth: depth)
         }
-        return .map(members)
+        // A merge key supplies defaults from one mapping or from a list of them.
+        guard let merged = members.removeValue(forKey: "<<") else { return members }
+        let sources = if case .list(let items) = merged { items } else { [merged] }
+        for source in sources {
+            guard case .map(let defaults) = source else { throw error("the value of << must be a mapping") }
+            members.merge(defaults) { own, _ in own }
+        }
+        return members
     }
 
-    private mutating func scalar() throws(YAMLError) -> YAMLValue {
-        if take("\"") { return .text(try quoted()) }
-        var text = ""
-        if take("'") {
-            while let character = characters[safe: index] {
-                index += 1
-                if character == "'" {
-                    guard characters[safe: index] == "'" else { return .text(text) }
-                    index += 1
-                }
-                text.append(character)
-            }
-            throw error("a quote is missing")
-        }
-        while let character = characters[safe: index], !",]}\n".contains(character) {
-            // A colon belongs to the text unless a space follows.
-            if character == ":", characters[safe: index + 1]?.isWhitespace != false { break }
-            text.append(character)
-            index += 1
-        }
-        while text.last?.isWhitespace == true { text.removeLast() }
-        guard !text.isEmpty else { throw error("a value is missing") }
-        return text == "null" || text == "~" ? .null : .text(text)
+    private mutating func count(size added: Int, depth: Int) throws(YAMLError) {
+        size += added
+        deepest = max(deepest, depth)
+        guard depth <= Self.depthMax else { throw error("nested more than \(Self.depthMax) levels deep") }
+        guard size <= Self.sizeMax else { throw error("the document is too large with its aliases expanded") }
     }
 
-    private mutating func quoted() throws(YAMLError) -> String {
-        var text = ""
-        while let character = characters[safe: index] {
-            index += 1
-            if character == "\"" { return text }
-            guard character == "\\" else {
-                text.append(character)
-                continue
-            }
-            let escapes: [Character: Character] = [
-                "n": "\n", "t": "\t", "r": "\r", "\"": "\"", "\\": "\\", "/": "/", "0": "\0",
-            ]
-            let next = characters[safe: index] ?? " "
-            index += 1
-            if let meant = escapes[next] {
-                text.append(meant)
-            } else if next == "u", index + 4 <= characters.count,
-                let code = UInt32(String(characters[index..<index + 4]), radix: 16), let scalar = Unicode.Scalar(code)
-            {
-                text.unicodeScalars.append(scalar)
-                index += 4
-            } else {
-                throw error("\\\(next) is no escape that is read here")
-            }
-        }
-        throw error("a quote is missing")
-    }
-}
-
-extension Array {
-    fileprivate subscript(safe index: Int) -> Element? { indices.contains(index) ? self[index] : nil }
+    private func error(_ reason: String) -> YAMLError { YAMLError(line: line, reason: reason) }
 }

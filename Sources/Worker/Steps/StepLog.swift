@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import Interfaces
 
 /// How much output of a step is passed on, for each of its two streams.
@@ -26,16 +27,9 @@ struct StepLogLimits: Sendable {
         let size = bytesMax ?? .max
         if let speed = bytesPerSecondMax {
             let (passed, overflow) = Int(elapsed.components.seconds + 1).multipliedReportingOverflow(by: speed)
-            if !overflow, passed < size { return (passed, Self.text(speed) + "/s") }
+            if !overflow, passed < size { return (passed, ByteSize.formatExact(Int64(speed)) + "/s") }
         }
-        return (size, Self.text(size))
-    }
-
-    private static func text(_ bytes: Int) -> String {
-        for (unit, name) in [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] where bytes >= unit {
-            return bytes.isMultiple(of: unit) ? "\(bytes / unit)\(name)" : "\(bytes)B"
-        }
-        return "\(bytes)B"
+        return (size, ByteSize.formatExact(Int64(size)))
     }
 }
 

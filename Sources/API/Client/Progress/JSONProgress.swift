@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 
 /// `--progress rawjson`: one `SolveStatus` of BuildKit a line.
 package struct JSONProgress: ProgressPrinter {
@@ -49,12 +50,7 @@ package struct JSONProgress: ProgressPrinter {
         }
 
         /// RFC 3339 in UTC with nanoseconds.
-        static func time(_ nanoseconds: Int64) -> String {
-            let formatter = ISO8601DateFormatter()
-            let (seconds, rest) = nanoseconds.quotientAndRemainder(dividingBy: 1_000_000_000)
-            let text = formatter.string(from: Date(timeIntervalSince1970: TimeInterval(seconds)))
-            return text.dropLast() + "." + String(format: "%09d", rest) + "Z"
-        }
+        static func time(_ nanoseconds: Int64) -> String { Timestamp(unixNanoseconds: nanoseconds).rfc3339FixedWidth }
     }
 
     private struct Vertex: Encodable {

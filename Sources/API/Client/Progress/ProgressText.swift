@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 
 /// Numbers as `docker build` writes them.
 enum ProgressText {
@@ -9,16 +10,7 @@ enum ProgressText {
     static func precise(_ nanoseconds: Int64) -> String { String(format: "%.3f", Double(max(0, nanoseconds)) / 1e9) }
 
     /// Bytes in decimal units, such as `1.23MB`.
-    static func bytes(_ count: Int64) -> String {
-        let units = ["B", "kB", "MB", "GB", "TB", "PB"]
-        var value = Double(count)
-        var unit = 0
-        while value >= 1_000, unit < units.count - 1 {
-            value /= 1_000
-            unit += 1
-        }
-        return unit == 0 ? "\(count)B" : String(format: "%.2f", value) + units[unit]
-    }
+    static func bytes(_ count: Int64) -> String { ByteSize.format(count, fractionDigits: 2) }
 
     /// One status line without its vertex's number, such as `sha256:… 1.00MB / 2.00MB 0.3s done`.
     static func status(_ status: ProgressUpdate.Status) -> String {

@@ -9,7 +9,7 @@ extension ClusterService {
     func diskUsage(
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
-        _ = try UsageFilter.readUsage(request.filter)
+        try RPCError.validatingFilter { try UsageFilter(request.filter) }
         try await tell(.list(filters: request.filter), at: request.nodes, response)
     }
 
@@ -17,7 +17,7 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         let policy = UsageMessage.policy(request.prune)
-        _ = try UsageFilter.readUsage(policy.filters)
+        try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         try await tell(.prune(policy), at: request.nodes, response)
     }
 

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import Protos
 internal import Foundation
 internal import GRPCCore
@@ -154,7 +155,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             $0.state = key.state.rawValue
             $0.generation = key.generation
             $0.retiredUntil =
-                key.retiredUntil.map { Date(timeIntervalSince1970: Double($0)).ISO8601Format() } ?? ""
+                key.retiredUntil.map { Timestamp(seconds: Int64(clamping: $0)).rfc3339 } ?? ""
         }
     }
 
@@ -191,7 +192,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             $0.completed = UInt32(clamping: build.completed)
             $0.cached = UInt32(clamping: build.cached)
             $0.running = UInt32(clamping: build.running)
-            $0.started = Date(timeIntervalSince1970: Double(build.started) / 1e9).ISO8601Format()
+            $0.started = Timestamp(seconds: build.started / 1_000_000_000).rfc3339
         }
     }
 

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import Protos
 internal import GarbageCollection
 internal import FoundationEssentials
@@ -20,7 +21,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     func listWorkers(
         request: ServerRequest<Moby_Buildkit_V1_ListWorkersRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_ListWorkersResponse> {
-        let filters = try UsageFilter.read(request.message.filter)
+        let filters = try RPCError.validatingFilter { try ContainerdFilter(request.message.filter) }
         let worker = backend.worker
         let matches = filters.matches { key in
             if key == "id" { return worker.id }
@@ -38,7 +39,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     func diskUsage(
         request: ServerRequest<Moby_Buildkit_V1_DiskUsageRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_DiskUsageResponse> {
-        let filters = try UsageFilter.readUsage(request.message.filter)
+        let filters = try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
         let report = try await BuildFailure.translated { try await cache.diskUsage() }
         let oldest = Self.now() - max(0, request.message.ageLimit)
         let records = report.records.filter { record in
@@ -53,7 +54,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_UsageRecord> {
         let policy = UsageMessage.policy(request.message)
         // Before the stream begins: a filter that cannot be read is the client's fault.
-        _ = try UsageFilter.readUsage(policy.filters)
+        try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         return StreamingServerResponse { writer in
             let report = try await BuildFailure.translated { try await cache.diskUsage() }
             var plan = GCPlan(report, now: Self.now())

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import OCI
 internal import Interfaces
 
@@ -108,18 +109,10 @@ private struct Span: Encodable {
         Name = name
         SpanContext = Context(TraceID: trace, SpanID: id)
         Parent = Context(TraceID: trace, SpanID: parent)
-        StartTime = Self.text(started)
-        EndTime = Self.text(completed)
+        StartTime = Timestamp(unixNanoseconds: max(0, started)).rfc3339FixedWidth
+        EndTime = Timestamp(unixNanoseconds: max(0, completed)).rfc3339FixedWidth
         Attributes = attributes.sorted { $0.key < $1.key }.map { Attribute(Key: $0.key, Value: .init(text: $0.value)) }
         Status = Outcome(Code: error == nil ? 2 : 1, Description: error ?? "")
         ChildSpanCount = children
-    }
-
-    /// RFC 3339 with nanoseconds.
-    private static func text(_ nanoseconds: Int64) -> String {
-        let (seconds, rest) = max(0, nanoseconds).quotientAndRemainder(dividingBy: 1_000_000_000)
-        let whole = Date(timeIntervalSince1970: Double(seconds)).ISO8601Format().dropLast()
-        let digits = String(rest)
-        return whole + "." + String(repeating: "0", count: 9 - digits.count) + digits + "Z"
     }
 }

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import Protos
 internal import GarbageCollection
 internal import Foundation
@@ -29,8 +30,8 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         request: Containerd_Services_Content_V1_ListContentRequest,
         response: RPCWriter<Containerd_Services_Content_V1_ListContentResponse>, context: ServerContext
     ) async throws {
-        let filter = try UsageFilter.read(request.filters)
-        try filter.refuse(but: ["digest", "size"])
+        let filter = try RPCError.validatingFilter { try ContainerdFilter(request.filters) }
+        try RPCError.validatingFilter { try filter.requireFields(in: ["digest", "size"]) }
         var seen: Set<Digest> = []
         var infos: [Containerd_Services_Content_V1_Info] = []
         let references = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted }.map(\.reference)

@@ -17,7 +17,7 @@ extension ControlService {
         guard request.limit >= 0 else {
             throw RPCError(code: .invalidArgument, message: "invalid limit \(request.limit)")
         }
-        let filter = try HistoryFilter.parse(request.filter, now: UnixTime.now())
+        let filter = try RPCError.validatingFilter { try HistoryFilter(request.filter, now: UnixTime.now()) }
         let reference = request.ref.isEmpty ? nil : request.ref
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in

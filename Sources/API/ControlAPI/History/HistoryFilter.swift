@@ -1,130 +1,54 @@
+internal import GoFormats
 internal import Protos
-internal import GarbageCollection
-internal import Foundation
-internal import GRPCCore
 internal import SwiftProtobuf
 
-/// Which records a client wants: the terms of one expression are joined by commas to "all of them", several expressions mean
-/// "any of them".
+/// Selects build history records with containerd filters.
 ///
-/// `ref`, `status` and `repository` are compared as `UsageFilter` does it, `startedAt`, `completedAt` and `duration` with
+/// `ref`, `status` and `repository` are compared as text. `startedAt`, `completedAt` and `duration` take the operators
 /// `<`, `<=`, `>` and `>=`.
 struct HistoryFilter: Sendable {
-    private enum Moment: String, CaseIterable {
-        case startedAt, completedAt, duration
-    }
+    private static let orderedFields = ["startedAt", "completedAt", "duration"]
 
-    private enum Comparison: String, CaseIterable {
-        // Longer ones first: each begins with a shorter one.
-        case notBelow = ">="
-        case notAbove = "<="
-        case above = ">"
-        case below = "<"
+    private let filter: ContainerdFilter
 
-        func holds(_ value: Int64, _ bound: Int64) -> Bool {
-            switch self {
-            case .notBelow: value >= bound
-            case .notAbove: value <= bound
-            case .above: value > bound
-            case .below: value < bound
+    /// Parses the expressions; `now` is in nanoseconds since 1970.
+    init(_ expressions: [String], now: Int64) throws(FilterError) {
+        // BuildKit reads each expression as a CSV record first, and buildx quotes terms accordingly.
+        let unquoted = expressions.map { expression in
+            (CSVRecord.fields(of: expression, keepsInnerQuotes: true) ?? [expression]).filter { !$0.isEmpty }
+                .joined(separator: ",")
+        }
+        filter = try ContainerdFilter(unquoted) { field, text throws(FilterError) in
+            try Self.bound(of: field, text, now: now)
+        }
+        try filter.requireFields(in: ["ref", "status", "repository"] + Self.orderedFields)
+        for term in filter.alternatives.joined() where Self.orderedFields.contains(term.field) {
+            guard case .ordered = term.test else {
+                throw FilterError("filter field '\(term.field)' needs one of the operators <, <=, > and >=")
             }
         }
     }
 
-    /// Seconds since 1970, or the nanoseconds of a duration.
-    private struct Bound: Sendable {
-        var moment: Moment
-        var comparison: Comparison
-        var value: Int64
-    }
-
-    private struct Alternative: Sendable {
-        var bounds: [Bound] = []
-        var texts: UsageFilter
-    }
-
-    private var alternatives: [Alternative] = []
-
-    /// Reads the expressions; `now` is in nanoseconds since 1970.
-    ///
-    /// - Throws: `InvalidArgument` that names the field or the value.
-    static func parse(_ expressions: [String], now: Int64) throws(RPCError) -> HistoryFilter {
-        var filter = HistoryFilter()
-        for expression in expressions {
-            var (bounds, texts) = ([Bound](), [String]())
-            for field in Self.fields(of: expression) {
-                if let bound = try Self.bound(field, now: now) { bounds.append(bound) } else { texts.append(field) }
-            }
-            let rest = try UsageFilter.read([texts.joined(separator: ",")])
-            try rest.refuse(but: ["ref", "status", "repository"], also: Moment.allCases.map(\.rawValue))
-            filter.alternatives.append(Alternative(bounds: bounds, texts: rest))
+    /// Returns nanoseconds for `duration`, and seconds since 1970 for the times.
+    private static func bound(of field: String, _ text: String, now: Int64) throws(FilterError) -> Int64? {
+        guard orderedFields.contains(field) else { return nil }
+        if let duration = GoDuration.nanoseconds(text) {
+            return field == "duration" ? duration : (now &- duration) / 1_000_000_000
         }
-        return filter
+        guard field != "duration" else { throw FilterError("invalid duration \(text); use a value such as 1m30s") }
+        guard let time = Timestamp(rfc3339: text) else {
+            throw FilterError("invalid time \(text); use an age such as 24h, or a time such as 2026-01-31T12:00:00Z")
+        }
+        return time.seconds
     }
 
-    /// Splits at commas outside double quotes, which CSV puts around a field with a comma and doubles inside.
-    static func fields(of expression: String) -> [String] {
-        var fields = [""]
-        var isQuoted = false
-        var rest = expression[...]
-        while let character = rest.popFirst() {
-            switch character {
-            case "\"" where isQuoted && rest.first == "\"":
-                rest.removeFirst()
-                fields[fields.count - 1].append("\"")
-            case "\"" where isQuoted || fields[fields.count - 1].isEmpty: isQuoted.toggle()
-            case "," where !isQuoted: fields.append("")
-            default: fields[fields.count - 1].append(character)
-            }
-        }
-        return fields.filter { !$0.isEmpty }
-    }
+    func matches(_ record: Moby_Buildkit_V1_BuildHistoryRecord) -> Bool { filter.matches { Self.text(of: $0, record) } }
 
-    private static func bound(_ field: String, now: Int64) throws(RPCError) -> Bound? {
-        guard let moment = Moment.allCases.first(where: { field.hasPrefix($0.rawValue) }) else { return nil }
-        let rest = field.dropFirst(moment.rawValue.count)
-        guard let comparison = Comparison.allCases.first(where: { rest.hasPrefix($0.rawValue) }) else { return nil }
-        let text = String(rest.dropFirst(comparison.rawValue.count))
-        let duration = GoDuration.nanoseconds(text)
-        if moment == .duration {
-            guard let duration else { throw invalid("duration", text) }
-            return Bound(moment: moment, comparison: comparison, value: duration)
-        }
-        if let duration {
-            let time = now.subtractingReportingOverflow(duration).partialValue
-            return Bound(moment: moment, comparison: comparison, value: time / 1_000_000_000)
-        }
-        let plain = Date.ISO8601FormatStyle()
-        let precise = Date.ISO8601FormatStyle(includingFractionalSeconds: true)
-        guard let date = (try? Date(text, strategy: plain)) ?? (try? Date(text, strategy: precise)) else {
-            throw invalid("time", text)
-        }
-        return Bound(moment: moment, comparison: comparison, value: Int64(date.timeIntervalSince1970))
-    }
-
-    private static func invalid(_ what: String, _ text: String) -> RPCError {
-        let example = what == "time" ? "24h for a day ago, or 2026-01-31T12:00:00Z" : "1m30s"
-        return RPCError(code: .invalidArgument, message: "invalid \(what) \(text); write it like \(example)")
-    }
-
-    func matches(_ record: Moby_Buildkit_V1_BuildHistoryRecord) -> Bool {
-        alternatives.isEmpty
-            || alternatives.contains { alternative in
-                alternative.bounds.allSatisfy { $0.comparison.holds(Self.value(of: $0.moment, record), $0.value) }
-                    && alternative.texts.matches { Self.text(of: $0, record) }
-            }
-    }
-
-    /// 0 for what has not happened yet.
-    private static func value(of moment: Moment, _ record: Moby_Buildkit_V1_BuildHistoryRecord) -> Int64 {
-        switch moment {
-        case .startedAt: record.createdAt.seconds
-        case .completedAt: record.hasCompletedAt ? record.completedAt.seconds : 0
-        case .duration:
-            record.hasCompletedAt
-                ? (record.completedAt.seconds - record.createdAt.seconds) * 1_000_000_000
-                    + Int64(record.completedAt.nanos - record.createdAt.nanos) : 0
-        }
+    /// The duration in nanoseconds; 0 while the build runs.
+    private static func duration(of record: Moby_Buildkit_V1_BuildHistoryRecord) -> Int64 {
+        guard record.hasCompletedAt else { return 0 }
+        return (record.completedAt.seconds - record.createdAt.seconds) * 1_000_000_000
+            + Int64(record.completedAt.nanos - record.createdAt.nanos)
     }
 
     private static func text(of field: String, _ record: Moby_Buildkit_V1_BuildHistoryRecord) -> String? {
@@ -132,6 +56,9 @@ struct HistoryFilter: Sendable {
         case "ref": record.ref
         case "status": status(of: record)
         case "repository": record.frontendAttrs["vcs:source"] ?? repository(record.frontendAttrs["context"] ?? "")
+        case "startedAt": String(record.createdAt.seconds)
+        case "completedAt": String(record.completedAt.seconds)
+        case "duration": String(duration(of: record))
         default: nil
         }
     }
@@ -147,31 +74,5 @@ struct HistoryFilter: Sendable {
         let schemes = ["https://", "http://", "git://", "ssh://", "git@"]
         guard schemes.contains(where: context.hasPrefix) else { return nil }
         return String(context.prefix { $0 != "#" && $0 != "?" })
-    }
-}
-
-/// Durations as Go's programs write them: `1h30m`, `1.5s`, `300ms`.
-enum GoDuration {
-    private static let units: [(name: String, nanoseconds: Double)] = [
-        ("ns", 1), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9),
-    ]
-
-    /// Nil for what is no duration, or none of less than 292 years.
-    static func nanoseconds(_ text: String) -> Int64? {
-        var rest = text[...]
-        let sign: Double = rest.hasPrefix("-") ? -1 : 1
-        if let first = rest.first, "+-".contains(first) { rest.removeFirst() }
-        if rest == "0" { return 0 }
-        var total = 0.0
-        guard !rest.isEmpty else { return nil }
-        while !rest.isEmpty {
-            let digits = rest.prefix { $0.isASCII && $0.isNumber || $0 == "." }
-            rest = rest.dropFirst(digits.count)
-            let name = rest.prefix { !($0.isASCII && $0.isNumber) && $0 != "." }
-            rest = rest.dropFirst(name.count)
-            guard let number = Double(digits), let unit = units.first(where: { $0.name == name }) else { return nil }
-            total += number * unit.nanoseconds
-        }
-        return Int64(exactly: (sign * total).rounded())
     }
 }

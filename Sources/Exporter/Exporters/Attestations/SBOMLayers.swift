@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Foundation
+internal import GoFormats
 internal import OCI
 internal import Transfer
 

@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 package import Interfaces
 

@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Foundation
+internal import GoFormats
 internal import OCI
 
 /// Adds to a provenance which blobs of the image each step's output consists of.

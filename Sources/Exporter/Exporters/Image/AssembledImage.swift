@@ -1,3 +1,4 @@
+internal import GoFormats
 package import ImageSource
 internal import Foundation
 package import OCI

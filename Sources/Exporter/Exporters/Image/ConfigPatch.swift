@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import OCI
 
 /// Makes a frontend's image config fit the layers that are exported with it.
@@ -91,7 +92,7 @@ struct ConfigPatch: Sendable {
     }
 
     private static func earlier(_ time: String?, _ epoch: String) -> String {
-        guard let time, let left = Timestamp.parse(time), let right = Timestamp.parse(epoch), left <= right else {
+        guard let time, let left = Timestamp(rfc3339: time), let right = Timestamp(rfc3339: epoch), left <= right else {
             return epoch
         }
         return time

@@ -1,3 +1,4 @@
+internal import GoFormats
 package import ImageSource
 internal import ClusterModel
 internal import ContentStore
@@ -106,7 +107,7 @@ package struct ImageExporter: Sendable {
         progress("exporting layers", "", 0, 0, true)
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
-            baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp.text(seconds: $0) },
+            baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
             baseHistory: base?.history ?? [], inlineCache: item.inlineCache ?? input.inlineCache(for: item))
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes

@@ -1,6 +1,7 @@
 internal import ContentStore
 internal import Archive
 internal import Foundation
+internal import GoFormats
 internal import OCI
 internal import Transfer
 
@@ -143,7 +144,7 @@ final class EStargzWriter {
             }
         var fields: [JSONValue.Member] = [
             .init("name", .string(text(entry.name))), .init("type", .string(type)), .init("size", .integer(entry.size)),
-            .init("modtime", .string(Timestamp.text(seconds: entry.modified.seconds))),
+            .init("modtime", .string(Timestamp(seconds: entry.modified.seconds).rfc3339)),
             .init("mode", .integer(Int64(entry.mode))), .init("uid", .integer(Int64(entry.uid))),
             .init("gid", .integer(Int64(entry.gid))), .init("devMajor", .integer(Int64(entry.major))),
             .init("devMinor", .integer(Int64(entry.minor))),

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import ImageSource
 internal import ClusterModel
 internal import ContentStore
@@ -120,14 +121,11 @@ struct LayerPacker: Sendable {
     /// When the layer was made: the time of its step, which travels with it; else that of its newest file, which follows
     /// from the layer's name, so that every node writes the same config.
     private func created(_ layer: LayerDescriptor) throws -> String {
-        if let created = layer.created {
-            let (seconds, rest) = created.quotientAndRemainder(dividingBy: 1_000_000_000)
-            return Timestamp.text(seconds: seconds, nanoseconds: UInt32(max(0, rest)))
-        }
+        if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         var newest = FileTime()
         for entry in try snapshots.manifest(of: layer.id).entries where !entry.isWhiteout && entry.modified > newest {
             newest = entry.modified
         }
-        return Timestamp.text(seconds: newest.seconds, nanoseconds: newest.nanoseconds)
+        return Timestamp(seconds: newest.seconds, nanoseconds: newest.nanoseconds).rfc3339
     }
 }

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import OCI
 

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// A git repository named by URL, with what follows `#` or `?`.
 struct GitReference: Hashable, Sendable {
     /// Without fragment and query.

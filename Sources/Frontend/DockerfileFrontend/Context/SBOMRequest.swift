@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 
 /// The SBOM that a build asks for by `attest:sbom`: which image makes it, and with which parameters.

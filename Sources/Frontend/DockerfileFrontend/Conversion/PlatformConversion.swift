@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -116,7 +117,7 @@ struct PlatformConversion {
         }
         // Normal form: arm64 is v8 by itself.
         image.variant = image.architecture.isEmpty ? image.variant : image.platform.variant
-        image.created = epoch.map { CalendarText.utc(seconds: $0) }
+        image.created = epoch.map { Timestamp(seconds: $0).rfc3339 }
         image.rootfs = ImageConfig.RootFilesystem(diffIDs: image.rootfs.diffIDs)
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]

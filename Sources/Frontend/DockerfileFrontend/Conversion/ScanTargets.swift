@@ -1,3 +1,4 @@
+internal import GoFormats
 package import LLB
 
 /// The trees beside the result that an SBOM covers, as `BUILDKIT_SBOM_SCAN_CONTEXT` and `BUILDKIT_SBOM_SCAN_STAGE` say.

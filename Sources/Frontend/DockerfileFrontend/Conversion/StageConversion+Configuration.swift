@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 
 extension StageConversion {
@@ -105,7 +106,7 @@ extension Instruction.Healthcheck {
             ("Interval", interval), ("Timeout", timeout), ("StartPeriod", startPeriod),
             ("StartInterval", startInterval),
         ]
-        let texts = durations.map { "\($0):\(GoText.duration($1))" }.joined(separator: " ")
+        let texts = durations.map { "\($0):\(GoDuration.format(nanoseconds: $1))" }.joined(separator: " ")
         return "{Test:\(GoText.listed(test)) \(texts) Retries:\(retries)}"
     }
 }

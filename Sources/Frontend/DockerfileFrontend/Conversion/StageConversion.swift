@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -184,7 +185,7 @@ struct StageConversion {
         var entry = ImageConfig.History(
             createdBy: text + (isBuildKitStep ? " # buildkit" : ""), comment: "buildkit.dockerfile.v0",
             emptyLayer: makesLayer ? nil : true)
-        entry.created = epoch.map { CalendarText.utc(seconds: $0) }
+        entry.created = epoch.map { Timestamp(seconds: $0).rfc3339 }
         stage.image.history = (stage.image.history ?? []) + [entry]
     }
 

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 extension InstructionParser {
     /// Shortest allowed probe interval: Docker's engine refuses less.
     private static let intervalMin: Int64 = 1_000_000
@@ -40,7 +42,7 @@ extension InstructionParser {
     private func duration(_ flags: InstructionFlags, _ name: String) throws(DockerfileError) -> Int64 {
         let text = flags.text(name)
         guard !text.isEmpty else { return 0 }
-        guard let value = GoText.parseDuration(text) else { throw fault("invalid duration \(GoText.quoted(text))") }
+        guard let value = GoDuration.nanoseconds(text) else { throw fault("invalid duration \(GoText.quoted(text))") }
         guard value >= 0, value == 0 || value >= Self.intervalMin else {
             throw fault("Interval \(GoText.quoted(name)) cannot be less than 1ms")
         }

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// Turns joined lines into instructions.
 ///
 /// Its errors name no line; the caller knows it.

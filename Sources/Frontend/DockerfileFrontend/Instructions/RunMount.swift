@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// One `--mount` of RUN.
 struct RunMount: Hashable, Sendable {
     enum Kind: String, CaseIterable, Hashable, Sendable {
@@ -112,7 +114,7 @@ struct RunMount: Hashable, Sendable {
         case "size":
             // Other mounts have no limit, so one that is asked for must not be dropped.
             guard kind == .tmpfs else { throw unexpected(key) }
-            guard let bytes = ByteCount.parse(value) else { throw Self.fault("invalid value for size: \(value)") }
+            guard let bytes = ByteSize.parse(value) else { throw Self.fault("invalid value for size: \(value)") }
             size = bytes
         default:
             throw Self.fault("unexpected key '\(key)' in '\(field)'" + GoText.hint(for: key, among: Self.keys))
@@ -151,59 +153,7 @@ struct RunMount: Hashable, Sendable {
 
     /// The fields of one CSV line.
     static func fields(of text: String) throws(DockerfileError) -> [String] {
-        var fields: [String] = []
-        var field = ""
-        var isQuoted = false
-        var previousWasQuote = false
-        for character in text {
-            if isQuoted {
-                if character == "\"" {
-                    isQuoted = false
-                    previousWasQuote = true
-                } else {
-                    field.append(character)
-                }
-            } else if character == "\"" {
-                if previousWasQuote { field.append("\"") }
-                isQuoted = true
-                previousWasQuote = false
-            } else if character == "," {
-                fields.append(field)
-                field = ""
-                previousWasQuote = false
-            } else {
-                field.append(character)
-                previousWasQuote = false
-            }
-        }
-        guard !isQuoted else { throw fault("failed to parse csv: a quote is open in \(text)") }
-        return fields + [field]
-    }
-}
-
-/// Booleans as Go's `strconv.ParseBool` reads them.
-enum GoBool {
-    static func parse(_ text: String) -> Bool? {
-        switch text {
-        case "1", "t", "T", "true", "TRUE", "True": true
-        case "0", "f", "F", "false", "FALSE", "False": false
-        default: nil
-        }
-    }
-}
-
-/// Sizes such as `64m`, in powers of 1024.
-enum ByteCount {
-    static func parse(_ text: String) -> Int64? {
-        var rest = text.lowercased()[...]
-        if rest.hasSuffix("b") { rest.removeLast() }
-        if rest.hasSuffix("i") { rest.removeLast() }
-        var shift = 0
-        if let unit = rest.last, let index = ["k", "m", "g", "t", "p"].firstIndex(of: String(unit)) {
-            shift = (index + 1) * 10
-            rest.removeLast()
-        }
-        guard let value = Double(rest.trimmed), value >= 0, value * Double(1 << shift) < 9.2e18 else { return nil }
-        return Int64(value * Double(1 << shift))
+        guard let fields = CSVRecord.fields(of: text) else { throw fault("failed to parse csv: unclosed quote in \(text)") }
+        return fields
     }
 }

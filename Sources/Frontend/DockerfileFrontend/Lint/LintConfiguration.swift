@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// Which lint rules count, and whether their violations fail the build.
 struct LintConfiguration: Hashable, Sendable {
     private var skipsAll = false

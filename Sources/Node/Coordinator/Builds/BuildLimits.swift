@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import Interfaces
 internal import Solver
 
@@ -45,25 +46,11 @@ struct BuildLimits: Hashable, Sendable {
             }
         }
         if let (text, origin) = value("timeout", "PEERBUILD_TIMEOUT") {
-            guard let seconds = Self.seconds(in: text) else {
+            guard let duration = GoDuration.parse(text) else {
                 throw BuildError("\(origin): \"\(text)\" is not a duration; use a value such as 90s, 30m or 1h30m")
             }
-            timeout = seconds > 0 ? .seconds(seconds) : nil
+            timeout = duration > .zero ? duration : nil
         }
-    }
-
-    /// Parses whole hours, minutes and seconds; a number without a unit is seconds.
-    private static func seconds(in text: String) -> Int64? {
-        let units: [Character: Int64] = ["h": 3_600, "m": 60, "s": 1]
-        var (rest, seconds) = (text[...], Int64(0))
-        while !rest.isEmpty {
-            let digits = rest.prefix(while: \.isNumber)
-            rest = rest.dropFirst(digits.count)
-            guard let number = UInt32(digits), let unit = units[rest.popFirst() ?? "s"] else { return nil }
-            seconds += Int64(number) * unit
-            guard seconds <= UInt32.max else { return nil }
-        }
-        return seconds
     }
 
     /// The terms of a step that several builds share: the highest priority, and the build with the widest limit.

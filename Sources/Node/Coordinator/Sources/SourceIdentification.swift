@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Execution
 internal import Foundation
 internal import GitSource
+internal import GoFormats
 internal import ImageSource
 internal import LLB
 internal import OCI
@@ -125,12 +126,11 @@ struct SourceIdentification: Sendable {
 
     /// What of a directory is wanted when the rest is only to be listed; nil when everything is.
     private static func wholePatterns(_ attributes: [String: String]) throws -> [String]? {
-        switch attributes["local.metadatatransfer"] {
-        case nil, "0", "f", "F", "false", "FALSE", "False": return nil
-        case "1", "t", "T", "true", "TRUE", "True": return try list(attributes["local.metadatatransferexclude"])
-        case .some(let text):
+        let text = attributes["local.metadatatransfer"] ?? "false"
+        guard let isEnabled = GoBool.parse(text) else {
             throw VertexFailure("invalid source attribute local.metadatatransfer=\(text): use true or false")
         }
+        return isEnabled ? try list(attributes["local.metadatatransferexclude"]) : nil
     }
 
     /// A tree that is here, keyed by its content, and by the time of its files if there is one.

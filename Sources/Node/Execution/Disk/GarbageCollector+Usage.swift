@@ -13,10 +13,10 @@ extension GarbageCollector {
         guard let account = await account else { throw CancellationError() }
         switch request {
         case .list(let filters):
-            let filter = try UsageFilter.parseUsage(filters)
+            let filter = try UsageFilter(filters)
             for record in try await account.report().records where filter.matches(record) { try await tell(record) }
         case .prune(let policy):
-            _ = try UsageFilter.parseUsage(policy.filters)
+            _ = try UsageFilter(policy.filters)
             var plan = GCPlan(try await account.report(), now: UnixTime.now())
             try plan.apply(policy)
             if !plan.removals.isEmpty { try await account.remove(plan.removals, nil, tell) }

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import OCI
 
 /// Validators of past downloads, one file an address; losing any costs only a download.
@@ -17,7 +18,7 @@ struct HTTPCache: Sendable {
                 digest: digest,
                 filename: HTTPFile.name(attribute: attributes.filename, disposition: disposition, url: url),
                 mode: attributes.mode, uid: attributes.uid, gid: attributes.gid,
-                modified: lastModified.flatMap(HTTPDate.seconds))
+                modified: lastModified.flatMap(Timestamp.init(httpDate:))?.seconds)
         }
     }
 
