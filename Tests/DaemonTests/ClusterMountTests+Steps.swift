@@ -1,11 +1,11 @@
+import Cluster
 import ClusterModel
+import Coordinator
 import Foundation
 import Gossip
-import Coordinator
+import Interfaces
 import LLB
 import OCI
-import Cluster
-import Interfaces
 import Snapshots
 import Solver
 import SwiftProtobuf
@@ -14,8 +14,9 @@ import Testing
 import Wire
 import Worker
 
-@testable import Execution
+@testable import ClusterCache
 @testable import Daemon
+@testable import Execution
 
 /// Runs steps with a cache mount on the nodes of a test cluster.
 extension ClusterMountTests {

@@ -1,20 +1,19 @@
 import CacheMap
+import CacheRecords
 import ClusterKeys
 import ClusterModel
+import Coordinator
 import Foundation
 import Gossip
-import Coordinator
-import OCI
 import Interfaces
-import CacheRecords
+import OCI
 import Sodium
 import Solver
 import Synchronization
 import Testing
 
-@testable import Execution
-@testable import Daemon
 @testable import Cluster
+@testable import Daemon
 
 extension ClusterShell {
     /// More word of the cluster at once than anybody can take.

@@ -5,11 +5,11 @@ import Synchronization
 import Testing
 import Wire
 
-@testable import Execution
-@testable import Gossip
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Gossip
 
 /// What a client of one node sees and removes of all nodes' caches.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -1,20 +1,21 @@
+import CacheRecords
 import ClusterModel
-import GarbageCollection
 import Foundation
+import GarbageCollection
 import Gossip
+import Interfaces
 import LLB
 import Logging
 import OCI
-import Interfaces
-import CacheRecords
 import Sodium
 import Synchronization
 import Testing
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 /// Nodes that go out of service, and results that outlive them.
 @Suite(.serialized, .timeLimit(.minutes(3)))

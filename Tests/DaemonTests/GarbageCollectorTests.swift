@@ -1,15 +1,15 @@
-import GarbageCollection
-import Files
-import Glibc
-import Logging
 import Cluster
+import Files
+import GarbageCollection
+import Glibc
 import Interfaces
+import Logging
 import Snapshots
 import Synchronization
 import Testing
 import Worker
 
-@testable import Execution
+@testable import ClusterCache
 
 /// When a node removes things, on a disk of a thousand megabytes.
 @Suite(.timeLimit(.minutes(1)))

@@ -7,10 +7,10 @@ import RegistryFixtures
 import Sodium
 import Testing
 
-@testable import Execution
+@testable import ClusterCache
 @testable import Coordinator
-@testable import Images
 @testable import Daemon
+@testable import Images
 
 @Suite(.serialized) struct `An image that all nodes want at once` {
     private static let layers = 5

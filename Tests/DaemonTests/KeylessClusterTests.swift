@@ -2,19 +2,20 @@ import ClusterModel
 import ContentStore
 import Foundation
 import Images
+import Interfaces
 import Logging
 import OCI
-import Interfaces
 import Registry
 import SwiftProtobuf
 import Synchronization
 import Testing
 
-@testable import Execution
-@testable import Gossip
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
+@testable import Gossip
 
 /// Without a cluster key any program on the machine can be a member: none hears what a client keeps to itself.
 struct KeylessClusterTests {

@@ -3,10 +3,10 @@ import ClusterModel
 import OCI
 import Testing
 
-@testable import Execution
-@testable import Gossip
-@testable import Daemon
 @testable import Cluster
+@testable import ClusterCache
+@testable import Daemon
+@testable import Gossip
 
 /// What a node remembers of members and of uses of keys, up to its bounds.
 struct KnownMembersTests {

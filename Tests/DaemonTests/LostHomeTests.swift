@@ -1,16 +1,17 @@
 import ClusterModel
 import Foundation
+import Interfaces
 import LLB
 import OCI
-import Interfaces
 import Snapshots
 import Testing
 import Wire
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 /// Builds whose home goes while other nodes work for them.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -1,17 +1,16 @@
+import CacheRecords
 import ClusterModel
 import Foundation
 import History
+import Interfaces
 import LLB
 import OCI
-import Interfaces
-import CacheRecords
 import SwiftProtobuf
 import Testing
 
-@testable import Execution
+@testable import Cluster
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
 
 /// Builds that keep their reference from home to home.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -1,10 +1,11 @@
 import CacheMap
 import CacheRecords
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 /// Short names for the parts of a node that tests look at.
 extension Node {

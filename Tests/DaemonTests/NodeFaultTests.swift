@@ -1,14 +1,13 @@
 import ClusterModel
+import Coordinator
 import Foundation
 import Glibc
-import Coordinator
-import LLB
 import Interfaces
+import LLB
 import Snapshots
 import Solver
 import Testing
 
-@testable import Execution
 @testable import Daemon
 
 /// Nodes that cannot run steps: whose fault it is, and what becomes of the steps.

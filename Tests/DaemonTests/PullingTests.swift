@@ -2,10 +2,10 @@ import CacheMap
 import ClusterModel
 import Foundation
 import Gossip
+import Interfaces
 import LLB
 import Logging
 import OCI
-import Interfaces
 import Snapshots
 import Solver
 import SwiftProtobuf
@@ -13,10 +13,11 @@ import Synchronization
 internal import Tasks
 import Testing
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 /// What a node that pulls, or waits to, does for the layers that it has not come to.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -1,15 +1,16 @@
 import CacheMap
+import CacheRecords
 import ClusterModel
 import ContentStore
 import Foundation
 import OCI
-import CacheRecords
 import Snapshots
 import Testing
 
-@testable import Execution
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
+@testable import Execution
 
 /// The background scrub and the log of verifications.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -1,15 +1,15 @@
 import ClusterModel
 import Foundation
-import OCI
 import Interfaces
+import OCI
 import Snapshots
 import SwiftProtobuf
 import Testing
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
 
 /// What a node that serves as many pulls as it may does for those that come then.
 @Suite(.serialized, .timeLimit(.minutes(3)))

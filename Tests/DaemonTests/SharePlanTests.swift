@@ -1,9 +1,9 @@
 import ClusterModel
-import OCI
 import Interfaces
+import OCI
 import Testing
 
-@testable import Execution
+@testable import ClusterCache
 @testable import Daemon
 
 @Suite struct `Sharing a registry's blobs` {

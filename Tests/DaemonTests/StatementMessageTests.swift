@@ -1,12 +1,10 @@
+import Cluster
 import Foundation
 import Images
-import OCI
-import Cluster
 import Interfaces
+import OCI
 import SwiftProtobuf
 import Testing
-
-@testable import Execution
 
 /// Statements on their way to the node that exports them.
 struct StatementMessageTests {

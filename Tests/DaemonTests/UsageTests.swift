@@ -1,16 +1,17 @@
+import CacheRecords
 import ClusterModel
 import ContentStore
-import GarbageCollection
 import Execution
 import Foundation
+import GarbageCollection
 import Gossip
-import OCI
 import Interfaces
-import CacheRecords
+import OCI
 import Snapshots
 import Synchronization
 import Testing
 
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
 

@@ -4,18 +4,19 @@ import Foundation
 import Gossip
 import HTTP
 import Images
+import Interfaces
 import Logging
 import OCI
-import Interfaces
 import Registry
 import RegistryFixtures
 import Synchronization
 import Testing
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 /// What a node makes of peers that give wrong bytes of a registry's blob, or not all of it, while the registry is down.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -1,8 +1,8 @@
-internal import ClusterModel
-internal import Execution
-internal import LLB
 internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
 internal import Interfaces
+internal import LLB
 internal import Worker
 
 /// Containers that a client starts by hand: they run on this node, wherever the trees that they show were made.

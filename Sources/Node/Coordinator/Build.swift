@@ -1,13 +1,14 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 internal import Execution
 internal import Foundation
 internal import Images
+internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Provenance
 internal import Snapshots
 internal import Solver

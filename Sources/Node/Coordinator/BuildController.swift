@@ -1,10 +1,9 @@
-internal import ClusterModel
-internal import DockerfileFrontend
-internal import Execution
-package import DashboardModel
-internal import OCI
 internal import Cluster
+internal import ClusterModel
+package import DashboardModel
+internal import DockerfileFrontend
 package import Interfaces
+internal import OCI
 internal import Provenance
 internal import Solver
 internal import Synchronization

@@ -1,7 +1,7 @@
-package import ClusterModel
-internal import Execution
-package import OCI
 internal import Cluster
+internal import ClusterCache
+package import ClusterModel
+package import OCI
 internal import Snapshots
 package import Solver
 internal import Transfer

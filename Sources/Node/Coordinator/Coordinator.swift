@@ -1,11 +1,12 @@
+package import Cluster
+package import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 package import Execution
 package import Images
+package import Interfaces
 package import Logging
 package import OCI
-package import Cluster
-package import Interfaces
 package import Provenance
 internal import Registry
 internal import Snapshots

@@ -1,9 +1,9 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
-internal import Execution
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Snapshots
 internal import Solver
 internal import Synchronization

@@ -1,14 +1,15 @@
 internal import CacheMap
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
+internal import DashboardModel
 internal import Execution
 internal import Gossip
 internal import Images
+internal import Interfaces
 internal import LLB
-internal import DashboardModel
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Solver
 internal import Worker
 

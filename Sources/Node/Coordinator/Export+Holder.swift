@@ -1,9 +1,10 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import Images
-internal import Logging
-internal import Cluster
 internal import Interfaces
+internal import Logging
 internal import Snapshots
 internal import Solver
 

@@ -1,11 +1,12 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import Images
+internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Snapshots
 internal import Solver
 internal import Synchronization

@@ -1,3 +1,4 @@
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 

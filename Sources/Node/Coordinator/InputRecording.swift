@@ -1,13 +1,12 @@
 internal import CacheMap
+internal import CacheMiss
 internal import ClusterModel
-internal import Execution
 internal import Foundation
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import Snapshots
 internal import Solver
-internal import CacheMiss
 internal import Transfer
 
 /// Writes down what the steps of a build were made of, from what the solver knew when the build ended.

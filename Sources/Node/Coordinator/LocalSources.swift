@@ -1,9 +1,9 @@
+internal import ClusterCache
 internal import ClusterModel
-internal import Execution
 package import Files
 internal import Foundation
-package import OCI
 internal import Interfaces
+package import OCI
 internal import Snapshots
 internal import Synchronization
 internal import Tasks

@@ -1,11 +1,12 @@
 internal import CacheMap
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
+internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Solver
 internal import Telemetry
 

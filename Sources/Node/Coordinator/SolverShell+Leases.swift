@@ -1,8 +1,7 @@
-internal import ClusterModel
-internal import Execution
-internal import OCI
 internal import Cluster
+internal import ClusterModel
 internal import Interfaces
+internal import OCI
 internal import Solver
 internal import Tasks
 internal import Telemetry

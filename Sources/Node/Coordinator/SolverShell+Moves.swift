@@ -1,10 +1,9 @@
 internal import CacheMap
-internal import ClusterModel
-internal import Execution
-internal import Gossip
-internal import LLB
 internal import Cluster
+internal import ClusterModel
+internal import Gossip
 internal import Interfaces
+internal import LLB
 internal import Solver
 
 /// Builds that go from home to home.

@@ -1,11 +1,10 @@
 internal import CacheMap
+internal import Cluster
 internal import ClusterModel
-internal import Execution
+internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Provenance
 internal import Solver
 

@@ -1,4 +1,3 @@
-internal import Execution
 internal import LLB
 internal import OCI
 internal import Solver

@@ -1,11 +1,12 @@
 package import CacheMap
+internal import Cluster
+internal import ClusterCache
 package import ClusterModel
 internal import Execution
+package import Interfaces
 internal import LLB
 internal import Logging
 package import OCI
-internal import Cluster
-package import Interfaces
 internal import Provenance
 internal import Snapshots
 internal import Solver

@@ -1,4 +1,4 @@
-internal import Execution
+internal import ClusterCache
 internal import Interfaces
 
 /// The clients for whom a source is read.

@@ -1,8 +1,8 @@
 internal import CacheMap
-internal import Execution
+internal import CacheRecords
+internal import ClusterCache
 internal import Logging
 internal import OCI
-internal import CacheRecords
 internal import Snapshots
 
 /// What is known of the layers without looking at the disk, kept right in the background.

@@ -1,6 +1,7 @@
+internal import Cluster
+internal import ClusterCache
 internal import Execution
 internal import Gossip
-internal import Cluster
 package import Interfaces
 
 /// What all nodes of the cluster keep between builds, for clients of this one.

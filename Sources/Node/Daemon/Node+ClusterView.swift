@@ -1,11 +1,12 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
+internal import Coordinator
 internal import Execution
 internal import Foundation
 internal import Gossip
-internal import Coordinator
-internal import OCI
-internal import Cluster
 package import Interfaces
+internal import OCI
 internal import Wire
 internal import Worker
 

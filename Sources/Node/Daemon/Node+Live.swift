@@ -1,12 +1,13 @@
 internal import CacheMap
-internal import Execution
-internal import Coordinator
-package import DashboardModel
-package import Dashboard
-internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
+internal import Coordinator
+package import Dashboard
+package import DashboardModel
+internal import Execution
+internal import Interfaces
+internal import OCI
 internal import Snapshots
 internal import Worker
 

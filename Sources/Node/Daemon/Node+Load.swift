@@ -1,9 +1,10 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
+internal import Coordinator
 internal import Execution
 internal import Gossip
-internal import Coordinator
 internal import OCI
-internal import Cluster
 internal import Snapshots
 internal import Solver
 internal import Worker

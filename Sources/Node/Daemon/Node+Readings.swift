@@ -1,5 +1,6 @@
-internal import GarbageCollection
+internal import ClusterCache
 internal import Execution
+internal import GarbageCollection
 internal import Interfaces
 internal import Synchronization
 package import Telemetry

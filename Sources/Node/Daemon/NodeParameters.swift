@@ -1,13 +1,14 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterKeys
 package import ClusterModel
-package import GarbageCollection
 internal import Execution
+package import GarbageCollection
 internal import Gossip
-internal import Cluster
 package import HTTP
 internal import History
-package import OCI
 package import Interfaces
+package import OCI
 package import Registry
 package import Sodium
 internal import Solver

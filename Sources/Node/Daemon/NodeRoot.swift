@@ -1,11 +1,11 @@
 internal import CacheMap
+internal import CacheRecords
+internal import ClusterCache
 internal import ClusterKeys
 internal import ClusterModel
 internal import ContentStore
-internal import Execution
 internal import Glibc
 internal import Logging
-internal import CacheRecords
 internal import Snapshots
 internal import Sodium
 internal import Worker

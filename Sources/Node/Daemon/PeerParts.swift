@@ -1,12 +1,13 @@
 internal import CacheMap
+internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
 internal import ClusterKeys
 internal import ClusterModel
 internal import Execution
 internal import Gossip
-internal import Cluster
 internal import Logging
 internal import OCI
-internal import CacheRecords
 internal import Sodium
 internal import Wire
 internal import Worker

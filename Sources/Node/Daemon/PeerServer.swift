@@ -1,15 +1,16 @@
 internal import CacheMap
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
+internal import Coordinator
+internal import Dashboard
 internal import Execution
 internal import Foundation
 internal import History
-internal import Coordinator
-internal import Dashboard
+internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
@@ -55,7 +56,9 @@ struct PeerServer: Sendable {
         stalls = peers.stalls
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
         drains = DrainService(cluster: peers.cluster, own: drain)
-        taker = ReplicaReceiver(stores: stores, executing: executing, cluster: peers.cluster, digests: peers.digests)
+        taker = ReplicaReceiver(
+            stores: stores, records: executing.records, fetcher: executing.fetcher, cluster: peers.cluster,
+            digests: peers.digests)
         self.executing = executing
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,

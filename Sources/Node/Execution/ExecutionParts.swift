@@ -1,11 +1,12 @@
+package import Cluster
+package import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 package import GarbageCollection
 package import GitSource
 package import Images
-package import Logging
-package import Cluster
 package import Interfaces
+package import Logging
 package import Registry
 internal import Solver
 package import Worker

@@ -1,11 +1,11 @@
-internal import RemoteCache
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
-internal import Execution
 internal import Images
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Cluster
-internal import Interfaces
+internal import RemoteCache
 internal import Snapshots
 internal import Solver
 

@@ -1,7 +1,7 @@
-internal import Execution
+internal import ClusterCache
 internal import Images
-internal import OCI
 internal import Interfaces
+internal import OCI
 
 /// All that a build has to leave in caches outside the cluster: each `--cache-to`, in their order.
 struct CacheExports: Sendable {

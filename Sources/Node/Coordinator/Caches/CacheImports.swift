@@ -1,11 +1,11 @@
-internal import RemoteCache
 internal import CacheMap
-internal import ClusterModel
-internal import Execution
-internal import Images
-internal import OCI
 internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Images
 internal import Interfaces
+internal import OCI
+internal import RemoteCache
 internal import Solver
 internal import Synchronization
 

@@ -1,10 +1,9 @@
-internal import RemoteCache
-internal import Execution
-internal import Images
-internal import OCI
 internal import Cluster
+internal import Images
 internal import Interfaces
+internal import OCI
 internal import Registry
+internal import RemoteCache
 
 /// One `--cache-to`, checked.
 struct CacheDestination: Sendable {

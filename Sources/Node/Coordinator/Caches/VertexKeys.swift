@@ -1,11 +1,10 @@
+internal import Cluster
 internal import ClusterModel
-internal import Execution
 internal import Foundation
 internal import GitSource
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Cluster
-internal import Interfaces
 internal import Snapshots
 internal import Solver
 internal import Tasks

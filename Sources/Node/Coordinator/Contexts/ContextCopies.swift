@@ -1,10 +1,11 @@
+package import Cluster
+package import ClusterCache
 package import ClusterModel
 package import Execution
 internal import Gossip
+internal import Interfaces
 package import Logging
 internal import OCI
-package import Cluster
-internal import Interfaces
 package import Snapshots
 internal import Solver
 internal import Synchronization

@@ -1,11 +1,10 @@
 internal import CacheMap
 internal import ClusterModel
 internal import DockerfileFrontend
-internal import Execution
 internal import Images
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
 internal import Provenance
 internal import Solver
 internal import Telemetry

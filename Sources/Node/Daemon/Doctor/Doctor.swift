@@ -1,8 +1,9 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import Foundation
 internal import Gossip
-internal import Cluster
 internal import Interfaces
 internal import Synchronization
 internal import Tasks

@@ -1,3 +1,4 @@
+internal import ClusterCache
 internal import Execution
 internal import Interfaces
 internal import Solver

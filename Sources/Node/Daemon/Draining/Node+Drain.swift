@@ -1,9 +1,10 @@
-internal import ClusterModel
-internal import GarbageCollection
-internal import Execution
-internal import Logging
 internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Execution
+internal import GarbageCollection
 package import Interfaces
+internal import Logging
 internal import Synchronization
 
 /// How a node goes out of service, and how its results outlive it.

@@ -1,7 +1,8 @@
-internal import ClusterModel
-internal import Execution
-internal import Coordinator
 internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Coordinator
+internal import Execution
 internal import Interfaces
 internal import Solver
 internal import Synchronization

@@ -1,4 +1,6 @@
 internal import Glibc
+package import Gossip
+package import Solver
 
 /// What a load record says of the machine that a node runs on.
 package struct MachineSample: Hashable, Sendable {
@@ -77,5 +79,76 @@ package actor MachineSampler {
         var status = statvfs()
         guard statvfs(path, &status) == 0 else { return nil }
         return UInt64(status.f_bavail) * UInt64(status.f_frsize)
+    }
+}
+
+/// What the processors of this machine have done since its start, all together, in clock ticks.
+struct ProcessorTimes: Hashable, Sendable {
+    /// Fields of the line that are looked at: user, nice, system, idle, iowait, irq, softirq and steal.
+    ///
+    /// Those behind, the guests', are part of user and nice.
+    private static let fieldsMax = 8
+    /// Older kernels end with idle.
+    private static let fieldsMin = 4
+    private static let idleField = 3
+    /// Waiting for a disk is being idle, too.
+    private static let diskWaitField = 4
+    private static let shareMax = 255.0
+
+    let busy: UInt64
+    let total: UInt64
+
+    /// The share that was used since `earlier`, in 255ths, as load records have it.
+    ///
+    /// Nil when no time has passed, or when the counters went back, as that of waiting for disks may.
+    func share(since earlier: ProcessorTimes) -> UInt8? {
+        guard total > earlier.total, busy >= earlier.busy else { return nil }
+        let share = Double(busy - earlier.busy) / Double(total - earlier.total)
+        return UInt8((min(1, share) * Self.shareMax).rounded())
+    }
+}
+
+extension ProcessorTimes {
+    /// Parses the first line of `/proc/stat` (proc_stat(5)); nil when it is none of all processors.
+    init?(stat text: String) {
+        guard let line = text.split(separator: "\n", maxSplits: 1).first else { return nil }
+        let fields = line.split { $0.isWhitespace }
+        guard fields.first == "cpu" else { return nil }
+        let ticks = fields.dropFirst().prefix(Self.fieldsMax).map { UInt64($0) ?? 0 }
+        guard ticks.count >= Self.fieldsMin else { return nil }
+        let idle = ticks[Self.idleField] + (ticks.count > Self.diskWaitField ? ticks[Self.diskWaitField] : 0)
+        let total = ticks.reduce(0, +)
+        self.init(busy: total - idle, total: total)
+    }
+}
+
+/// Whether a disk is low, with two marks, so that one that hovers at a mark is not a change of class again and again.
+package struct DiskMark: Hashable, Sendable {
+    /// Below this a disk is low: gossip's own mark, at which a load record is of another class and is pushed at once.
+    package static let lowBytes: UInt64 = 1 << 30
+    /// A disk that was low is so until this much is free.
+    package static let wellBytes: UInt64 = lowBytes + lowBytes / 4
+    /// The unit of load records: less is none, and none means that nothing is known.
+    static let unitBytes: UInt64 = 1 << 20
+
+    private(set) var isLow = false
+
+    /// What a load record says of a disk with `free` bytes: below the low mark as long as the disk is low.
+    mutating func told(_ free: UInt64) -> UInt64 {
+        isLow = free < (isLow ? Self.wellBytes : Self.lowBytes)
+        return max(Self.unitBytes, isLow ? min(free, Self.lowBytes - Self.unitBytes) : free)
+    }
+}
+
+extension LoadRecord {
+    /// Whether it says that its node's disk is low.
+    package var isDiskLow: Bool { diskFree > 0 && diskFree < DiskMark.lowBytes }
+}
+
+extension Member {
+    /// What it, or who probes it, says of how much it can do now.
+    package var standing: NodeCondition {
+        if load.fault != nil { return .unable }
+        return condition == .stalled || load.flags.contains(.stalled) || load.isDiskLow ? .strained : .well
     }
 }

@@ -1,0 +1,211 @@
+package import Cluster
+package import ClusterModel
+package import Gossip
+package import Interfaces
+internal import SwiftProtobuf
+internal import Tasks
+
+/// Both sides of "usage": a client of one node sees and removes what others keep.
+package struct UsageService: Sendable {
+    /// A peer that knows the question says so at once.
+    static let firstWordLimit = Duration.seconds(10)
+    /// Longest time between two later messages.
+    static let silenceLimit = Duration.seconds(30)
+    /// A node that looks at a large disk, or removes much, says so often that nobody takes it for dead.
+    private static let signPeriod = Duration.seconds(5)
+    /// Things that one node may tell of.
+    private static let recordsMax = 1 << 20
+
+    let dialer: any PeerDialer
+    let disk: GarbageCollector
+
+    package init(dialer: any PeerDialer, disk: GarbageCollector) {
+        self.dialer = dialer
+        self.disk = disk
+    }
+
+    // MARK: Answers
+
+    /// Answers the peer that opened the stream; what it has not heard of stays when it goes away.
+    package func serve(_ stream: any PeerStream) async throws {
+        let late = PeerCallError.malformed("no request within \(Self.firstWordLimit)")
+        let request = PeerMessage.usage(
+            try await withTimeLimit(Self.firstWordLimit, orThrow: late) {
+                try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self)
+            })
+        try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.working = true })
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { try await stream.send(await answer(request, on: stream)) }
+            group.addTask {
+                while true {
+                    try await Task.sleep(for: Self.signPeriod)
+                    try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.working = true })
+                }
+            }
+            group.addTask {
+                while try await stream.receive() != nil {}
+                throw CancellationError()
+            }
+            // The others end only with the stream.
+            try await group.next()
+        }
+        await stream.finish()
+    }
+
+    /// Sends the records; returns the last event.
+    private func answer(_ request: UsageRequest, on stream: any PeerStream) async -> Peerbuild_Peer_V1_UsageEvent {
+        do {
+            let bytes = try await disk.answer(request) { usage in
+                try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.record = PeerMessage.record(usage) })
+            }
+            return .with {
+                $0.done.freeBytes = bytes.free
+                $0.done.diskBytes = bytes.total
+            }
+        } catch {
+            return .with { $0.failed = "\(error)" }
+        }
+    }
+
+    // MARK: Questions
+
+    /// Asks a member, or this node itself, and tells what it says; a failure is news, too.
+    ///
+    /// - Throws: what `tell` throws.
+    package func ask(
+        _ member: Member, _ request: UsageRequest, tell: @escaping @Sendable (UsageNews) async throws -> Void
+    ) async throws {
+        let news: UsageNews
+        do {
+            if member.id == dialer.selfID {
+                news = .done(try await disk.answer(request) { try await tell(.record($0)) })
+            } else {
+                news = .done(try await call(member, request) { try await tell(.record($0)) })
+            }
+        } catch {
+            // If it was `tell` that failed, it does so again.
+            news = .failed("\(error)")
+        }
+        try await tell(news)
+    }
+
+    private func call(
+        _ member: Member, _ request: UsageRequest, tell: (CacheUsage) async throws -> Void
+    ) async throws -> DiskBytes {
+        let stream = try await withTimeLimit(Self.firstWordLimit, orThrow: Silence(limit: Self.firstWordLimit)) {
+            try await dialer.open(.usage, to: member.id)
+        }
+        return try await withTaskCancellationHandler {
+            defer { stream.reset() }
+            do {
+                try await stream.send(PeerMessage.usage(request))
+                _ = try await Self.event(on: stream, within: Self.firstWordLimit)
+            } catch let error as Silence {
+                throw error
+            } catch {
+                throw UnknownQuestion(version: member.version, cause: "\(error)")
+            }
+            var count = 0
+            while true {
+                switch try await Self.event(on: stream, within: Self.silenceLimit) {
+                case .working: break
+                case .record(let record):
+                    count += 1
+                    guard count <= Self.recordsMax else {
+                        throw PeerCallError.malformed("more than \(count - 1) things")
+                    }
+                    try await tell(PeerMessage.usage(record))
+                case .done(let done): return DiskBytes(free: max(0, done.freeBytes), total: max(0, done.diskBytes))
+                case .failed(let reason): throw PeerFailure(description: reason)
+                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                }
+            }
+        } onCancel: {
+            stream.reset()
+        }
+    }
+
+    private static func event(
+        on stream: any PeerStream, within limit: Duration
+    ) async throws -> Peerbuild_Peer_V1_UsageEvent.OneOf_Event? {
+        try await withTimeLimit(limit, orThrow: Silence(limit: limit)) {
+            try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self).event
+        }
+    }
+
+    private struct Silence: Error, CustomStringConvertible {
+        let limit: Duration
+        var description: String { "it said nothing for \(limit.components.seconds) s" }
+    }
+
+    /// A version without the service ends the stream at once.
+    private struct UnknownQuestion: Error, CustomStringConvertible {
+        let version: String
+        let cause: String
+        var description: String { "it ended the call; its version, \(version), may be too old for it (\(cause))" }
+    }
+
+    private struct PeerFailure: Error, CustomStringConvertible { let description: String }
+}
+
+/// What nodes keep, in the form that it has between them.
+extension PeerMessage {
+    /// A step's description may be a whole script: people need its beginning.
+    private static let textCharactersMax = 4_096
+
+    static func usage(_ request: UsageRequest) -> Peerbuild_Peer_V1_UsageRequest {
+        .with {
+            switch request {
+            case .list(let filters): $0.filters = filters
+            case .prune(let policy):
+                $0.filters = policy.filters
+                $0.prune.all = policy.takesAll
+                $0.prune.keepDuration = policy.keepDuration
+                $0.prune.reservedBytes = policy.reservedBytes
+                $0.prune.bytesMax = policy.bytesMax
+                $0.prune.freeBytesMin = policy.freeBytesMin
+            }
+        }
+    }
+
+    static func usage(_ message: Peerbuild_Peer_V1_UsageRequest) -> UsageRequest {
+        guard message.hasPrune else { return .list(filters: message.filters) }
+        let prune = message.prune
+        return .prune(
+            GCPolicy(
+                filters: message.filters, takesAll: prune.all, keepDuration: max(0, prune.keepDuration),
+                reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin))
+    }
+
+    static func record(_ usage: CacheUsage) -> Peerbuild_Peer_V1_UsageEvent.Record {
+        .with {
+            $0.id = usage.id
+            $0.kind = usage.kind
+            $0.text = String(usage.text.prefix(textCharactersMax))
+            $0.parents = usage.parents
+            $0.size = usage.size
+            $0.mutable = usage.isMutable
+            $0.inUse = usage.isInUse
+            $0.shared = usage.isShared
+            $0.created = usage.created
+            $0.lastUsed = usage.lastUsed ?? 0
+            $0.useCount = usage.useCount
+        }
+    }
+
+    /// What a peer says of a thing: for people only.
+    static func usage(_ record: Peerbuild_Peer_V1_UsageEvent.Record) -> CacheUsage {
+        var usage = CacheUsage(
+            id: record.id, kind: record.kind, size: min(max(0, record.size), LayerDescriptor.bytesMax),
+            created: max(0, record.created))
+        usage.text = record.text
+        usage.parents = record.parents
+        usage.isMutable = record.mutable
+        usage.isInUse = record.inUse
+        usage.isShared = record.shared
+        usage.lastUsed = record.lastUsed > 0 ? record.lastUsed : nil
+        usage.useCount = max(0, record.useCount)
+        return usage
+    }
+}

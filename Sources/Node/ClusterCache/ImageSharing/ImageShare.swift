@@ -1,0 +1,111 @@
+package import Cluster
+internal import ClusterModel
+package import ContentStore
+internal import Gossip
+package import Images
+package import Logging
+package import OCI
+package import Registry
+internal import Synchronization
+internal import Worker
+
+/// Blobs of registries, pulled once for the cluster and handed on among its nodes, while they arrive.
+package final class ImageShare: ImageSharing {
+    /// An owner that says nothing for this long is given up; it says at least that it is waiting, every `pulse`.
+    ///
+    /// Longer than a link takes to notice that its other end is gone.
+    static let ownerLimit = Duration.seconds(30)
+    /// A question whether a node has a blob is answered at once.
+    static let holderLimit = Duration.seconds(5)
+    static let pulse = Duration.seconds(3)
+    /// How long a peer waits for a node that itself waits for the blob's owner.
+    ///
+    /// Two nodes with other views of the cluster may wait for each other: this is the end of it.
+    static let followLimit = Duration.seconds(6)
+    /// Logins and tokens that an owner may request for one blob: a few for each mirror and each retry.
+    static let loginsMax = 64
+    /// Blobs that are on their way at once; more are refused to peers.
+    static let flightsMax = 256
+
+    let content: ContentStore
+    let registry: RegistryClient
+    let resolutions: ResolutionCache
+    let dialer: any PeerDialer
+    let counters: RuntimeCounters
+    /// Which nodes have sent wrong bytes, of blobs or of layers.
+    let standing: PeerReputation
+    /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
+    ///
+    /// Without them they get what the registry gives to everybody, and the rest comes here from the registry.
+    let givesLogins: Bool
+    let logger: Logger
+    /// Blobs that are on their way: who leads a flight here takes it out, or puts a new one in its place.
+    let flights = Mutex<[Digest: InFlightBlob]>([:])
+
+    package init(
+        content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, dialer: any PeerDialer,
+        counters: RuntimeCounters, standing: PeerReputation, givesLogins: Bool, logger: Logger
+    ) {
+        self.content = content
+        self.registry = registry
+        self.resolutions = resolutions
+        self.dialer = dialer
+        self.counters = counters
+        self.standing = standing
+        self.givesLogins = givesLogins
+        self.logger = logger
+    }
+
+    func flight(of blob: Digest) -> InFlightBlob? { flights.withLock { $0[blob] } }
+
+    package func bring(_ blob: Descriptor, from source: SharedSource) async throws {
+        while !content.contains(blob.digest) {
+            try Task.checkCancellation()
+            // An owner on another machine would ask the registry on its own loopback.
+            let isPrivate = RegistryClient.isLoopback(source.reference.host) && !dialer.sharesLoopback
+            let plan = plan(for: blob.digest, isAsked: isPrivate)
+            let (flight, isMine) = try begin(blob, plan)
+            // After another's failure this build tries itself: it may have the login that the other lacked.
+            guard isMine else {
+                _ = try await flight.outcome()
+                continue
+            }
+            try await lead(flight, blob, plan, source)
+        }
+    }
+
+    func plan(for blob: Digest, isAsked: Bool) -> SharePlan {
+        SharePlan(
+            for: blob, own: dialer.selfID, peers: dialer.livePeers.map(\.id), demoted: standing.demotedPeers,
+            isAsked: isAsked)
+    }
+
+    /// The blob's flight, and whether the caller has to lead it.
+    func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (flight: InFlightBlob, isMine: Bool) {
+        let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
+        if plan.isOwners { fresh.enter(.holders) }
+        return flights.withLock { flights in
+            if let known = flights[blob.digest] { return (known, false) }
+            flights[blob.digest] = fresh
+            return (fresh, true)
+        }
+    }
+
+    var isBusy: Bool { flights.withLock { $0.count >= Self.flightsMax } }
+
+    package func peersResolution(of reference: Reference, to logins: Set<CredentialsHash>) async -> RecentResolution? {
+        for member in dialer.livePeers {
+            guard let stream = try? await dialer.open(.image, to: member.id) else { continue }
+            defer { stream.reset() }
+            // Who hears a mark can try passwords on it.
+            let question = ShareMessage.askResolution(
+                reference.description, logins: givesLogins ? logins.map(\.digest).sorted() : [])
+            guard (try? await stream.send(question.encoded)) != nil,
+                case .resolution(let descriptor, let age)? = try? await next(on: stream, within: Self.holderLimit)
+            else { continue }
+            return RecentResolution(
+                descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
+        }
+        return nil
+    }
+}

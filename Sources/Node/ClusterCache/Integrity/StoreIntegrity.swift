@@ -1,0 +1,331 @@
+package import CacheMap
+internal import CacheRecords
+package import Cluster
+package import ClusterModel
+internal import ContentStore
+internal import Interfaces
+package import Logging
+package import OCI
+internal import Snapshots
+package import Solver
+internal import Synchronization
+internal import Tasks
+
+/// Verifies a node's layers and blobs, quarantines damaged ones, and revokes the results that were built on them.
+///
+/// It does not replace the data: a quarantined layer is missing like an evicted one, so whatever needs it next fetches a
+/// replica or runs its step again. See docs/decisions/004-integrity.md.
+package final class StoreIntegrity: Sendable {
+    /// What was found damaged; the raw value is the label of the metric.
+    package enum Kind: String, Sendable, CaseIterable {
+        case layer, blob, context, records
+    }
+
+    /// Counts since the node started.
+    package struct Counts: Sendable {
+        /// Damaged items that were found.
+        package var found: [Kind: UInt64] = [:]
+        /// Cache keys that were revoked because their steps had read a damaged layer.
+        package var revoked: UInt64 = 0
+        /// Bytes that the scrub has verified.
+        package var scrubbedBytes: UInt64 = 0
+        /// The most recent damage.
+        var last: (time: ContinuousClock.Instant, description: String)?
+        /// Reports of wrong bytes that were sent to peers.
+        var reports = 0
+    }
+
+    /// How long `status` shows that a node has found damage.
+    private static let conditionDuration = Duration.seconds(24 * 3_600)
+    /// Attempts of work whose blobs turn out to be damaged; each one packs them again.
+    private static let blobAttemptsMax = 4
+
+    let snapshots: SnapshotStore
+    let blobs: ContentStore
+    let log: VerificationLog
+    let logger: Logger
+    let state = Mutex(Counts())
+    /// The build for which each build context was last verified.
+    let verifiedContexts = Mutex<[Digest: BuildID]>([:])
+    private let records: RecordIndex
+    private let dialer: any PeerDialer
+    private let jobs: TaskRegistry
+    /// Fulfilled when the last queued repair has ended; repairs run one at a time.
+    private let lastRepair = Mutex<Promise<Bool>?>(nil)
+
+    package init(stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+        (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        log = try VerificationLog(in: stores.records)
+        self.records = records
+        self.dialer = dialer
+        self.jobs = jobs
+        self.logger = logger
+        blobs.observeDamage { [weak self] in self?.note(.blob, $0) }
+    }
+
+    // MARK: Reporting
+
+    /// The counts as they are now.
+    package var counts: Counts { state.withLock { $0 } }
+
+    /// A description of the most recent damage; nil when none was found in the last 24 hours.
+    package var recentDamage: String? {
+        counts.last.flatMap { ContinuousClock.now - $0.time < Self.conditionDuration ? $0.description : nil }
+    }
+
+    /// A number that changes whenever this node quarantines a layer or reports wrong bytes to a peer.
+    ///
+    /// Results that were looked up before it changed may have been revoked.
+    package var incidents: Int { snapshots.quarantineCount + counts.reports }
+
+    /// Logs and counts damaged data that has been taken out of use.
+    package func note(_ kind: Kind, _ description: String) {
+        state.withLock { counts in
+            counts.found[kind, default: 0] += 1
+            counts.last = (.now, description)
+        }
+        logger.error(
+            "corrupt data was quarantined", metadata: ["kind": "\(kind.rawValue)", "damage": "\(description)"])
+    }
+
+    // MARK: Verifying
+
+    /// Verifies layers and repairs the store if some are damaged; returns whether all are present and intact.
+    ///
+    /// When it returns, the results that were built on damaged layers have been revoked.
+    /// - Throws: `SnapshotError` when a layer cannot be checked, `CancellationError`.
+    @discardableResult
+    package func verify(_ layers: [Digest]) async throws -> Bool {
+        guard !layers.isEmpty else { return true }
+        let damaged = try await BlockingThread.run { [self] in try findDamage(in: layers) }
+        guard !damaged.isEmpty else { return true }
+        let count = snapshots.quarantineCount
+        try await repair(damaged.map(\.layer))
+        return layers.allSatisfy(snapshots.contains) && !snapshots.hasQuarantined(anyOf: layers, since: count)
+    }
+
+    /// Verifies the trees, which the caller holds, and then runs `send`, which passes their files to a client.
+    ///
+    /// - Throws: `DamagedData` before `send` starts; `BuildError` when a layer was quarantined while `send` read it.
+    package func sending<Value>(_ trees: [LayerChain], _ send: () async throws -> Value) async throws -> Value {
+        let count = snapshots.quarantineCount
+        let layers = Set(trees.flatMap(\.layers).map(\.id)).sorted()
+        guard try await verify(layers) else { throw DamagedData() }
+        let substitutes = try await checking { try trees.flatMap(LayerVerifier(of: snapshots).substitutes) }
+        guard try await verify(substitutes), !snapshots.hasQuarantined(anyOf: layers, since: count) else {
+            throw DamagedData()
+        }
+        let value = try await send()
+        guard !snapshots.hasQuarantined(anyOf: layers + substitutes, since: count) else {
+            throw BuildError("a layer of the result was found damaged while it was exported; run the build again")
+        }
+        return value
+    }
+
+    /// Runs work that verifies what it reads and can be repeated, such as packing layers or pushing blobs.
+    ///
+    /// The work is repeated when it has failed after a damaged blob was deleted.
+    /// - Throws: `DamagedData` when it has failed and a layer was quarantined; otherwise what `work` throws.
+    package func checking<Value>(_ work: () async throws -> Value) async throws -> Value {
+        var attempts = 0
+        while true {
+            let (layers, blobs) = (snapshots.quarantineCount, counts.found[.blob])
+            do { return try await work() } catch {
+                try Task.checkCancellation()
+                if case SnapshotError.corruptLayer(let layer, _) = error { try await verify([layer]) }
+                guard snapshots.quarantineCount == layers else { throw DamagedData() }
+                attempts += 1
+                guard counts.found[.blob] != blobs, attempts < Self.blobAttemptsMax else { throw error }
+            }
+        }
+    }
+
+    /// Verifies layers on the calling thread and records the intact ones; a missing layer counts as damaged.
+    func findDamage(
+        in layers: [Digest], pause: ((Int64) throws -> Void)? = nil
+    ) throws -> [(layer: Digest, description: String)] {
+        let lastRead = (try? log.lastRead()) ?? 0
+        var intact: [Digest] = []
+        var damaged: [(layer: Digest, description: String)] = []
+        for layer in layers {
+            do {
+                try LayerVerifier(of: snapshots).verify(layer, pause: pause)
+                intact.append(layer)
+            } catch let error as SnapshotError {
+                switch error {
+                case .corruptLayer, .unknownLayer: damaged.append((layer, error.description))
+                default: throw error
+                }
+            }
+        }
+        noteVerified(intact, lastRead: lastRead)
+        return damaged
+    }
+
+    func noteVerified(_ digests: [Digest], lastRead: Int64) {
+        // On a full disk this fails, and the data is verified again sooner than necessary.
+        try? log.noteVerified(digests, at: UnixTime.now() / 1_000_000_000, lastRead: lastRead)
+    }
+
+    // MARK: Repairing
+
+    /// Waits until the repairs that have started so far have ended.
+    package func waitForRepairs() async throws { _ = try await lastRepair.withLock { $0 }?.value }
+
+    /// Quarantines those of `suspects` that are damaged, and finishes all scheduled revocations.
+    ///
+    /// The repair continues when the caller is cancelled.
+    func repair(_ suspects: [Digest]) async throws {
+        let done = Promise<Bool>()
+        let previous = lastRepair.withLock { exchange(&$0, with: done) }
+        jobs.start { [self] in
+            _ = try? await previous?.value
+            await revoke(await quarantine(suspects))
+            done.fulfil(true)
+        }
+        _ = try await done.value
+    }
+
+    /// Returns the keys of the steps that have read the quarantined layers.
+    private func quarantine(_ suspects: [Digest]) async -> Set<CacheKey> {
+        var (queue, seen, readers) = (suspects, Set<Digest>(), Set<CacheKey>())
+        while let layer = queue.popLast() {
+            guard seen.insert(layer).inserted, (try? snapshots.pin([layer])) != nil else { continue }
+            defer { snapshots.unpin([layer]) }
+            do {
+                // Again, now that it is pinned: an earlier repair may have replaced the copy that was found damaged.
+                guard let damage = try await BlockingThread.run({ [self] in try findDamage(in: [layer]) }).first
+                else { continue }
+                // A copy keeps the digests of its source, so the damage may have come from there.
+                queue += (try? log.sources(of: layer)) ?? []
+                readers.formUnion(scheduleRevocations(for: layer))
+                try await LayerInspector(of: snapshots).quarantine(layer)
+                // Steps that finished in the meantime.
+                readers.formUnion(scheduleRevocations(for: layer))
+                note(.layer, damage.description)
+            } catch {
+                logger.error("cannot quarantine a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
+            }
+        }
+        return readers
+    }
+
+    /// Returns the readers of a layer, so that they are revoked even if the disk is too full to schedule that.
+    private func scheduleRevocations(for layer: Digest) -> [CacheKey] {
+        var readers: [CacheKey] = []
+        do {
+            readers = try log.readers(of: layer)
+            try log.scheduleRevocations(for: layer)
+        } catch {
+            logger.error("cannot schedule revocations", metadata: ["layer": "\(layer)", "error": "\(error)"])
+        }
+        return readers
+    }
+
+    /// Revokes `keys` and all keys whose revocation is scheduled.
+    func revoke(_ keys: Set<CacheKey>) async {
+        let all = Array(keys.union((try? log.pendingRevocations()) ?? []))
+        guard !all.isEmpty else { return }
+        await records.revoke(all.sorted())
+        // A node that is stopping repeats the revocation at its next start, as does one that cannot write.
+        if !Task.isCancelled { try? log.finishRevocations(of: all) }
+        state.withLock { $0.revoked += UInt64(all.count) }
+        logger.warning("results that were built on corrupt data were revoked", metadata: ["keys": "\(all.count)"])
+    }
+
+    // MARK: Peers
+
+    /// Tells holders that they sent wrong bytes, and waits until they have verified their copies or timed out.
+    func report(_ digest: Digest, to holders: Set<PeerID>) async {
+        for holder in holders {
+            state.withLock { $0.reports += 1 }
+            await PeerCalls(dialer: dialer).reportCorruption(of: digest, to: holder, logger: logger)
+        }
+    }
+
+    /// Handles a peer's report of wrong bytes; nothing is quarantined unless this node finds the damage itself.
+    package func verifyReported(_ digest: Digest, by peer: PeerID) async throws {
+        logger.warning(
+            "a peer received corrupt data from this node",
+            metadata: ["digest": "\(digest)", "node": "\(dialer.name(of: peer))"])
+        _ = try await blobs.hasIntact(digest)
+        try await verify([digest])
+    }
+}
+
+/// The inputs of steps.
+///
+/// They are not verified before each step, which would cost a pass over the base image. Instead the node records which
+/// step read which layer, so that the result can be revoked when the layer turns out to be damaged.
+extension StoreIntegrity {
+    /// Bytes of inputs that are verified after a step has failed, which delays the error by about a second at most.
+    private static let bytesAfterFailureMax: Int64 = 1 << 30
+    private static let verifiedContextsMax = 1_024
+
+    /// Runs the operation of a step whose inputs are held on this node, and records what it has read.
+    ///
+    /// - Throws: `DamagedData` when an input was damaged, whether or not the operation failed; otherwise its error.
+    package func reading<Value>(
+        _ inputs: [LayerDescriptor], for keys: [CacheKey], verifyingContextsOf build: BuildID?,
+        _ operation: () async throws -> Value
+    ) async throws -> Value {
+        let layers = Set(inputs.map(\.id)).sorted()
+        let count = snapshots.quarantineCount
+        if let build { try await verifyContexts(among: inputs, for: build) }
+        guard layers.allSatisfy(snapshots.contains) else { throw DamagedData() }
+        let value: Value
+        do { value = try await operation() } catch {
+            guard !Task.isCancelled else { throw error }
+            _ = try? await verify(Self.suspects(among: inputs, after: error))
+            throw snapshots.hasQuarantined(anyOf: layers, since: count) ? DamagedData() : error
+        }
+        try log.noteReads(of: layers, by: keys)
+        guard !snapshots.hasQuarantined(anyOf: layers, since: count) else { throw DamagedData() }
+        return value
+    }
+
+    /// Verifies the inputs that neither a step nor an image has produced, once per build.
+    private func verifyContexts(among inputs: [LayerDescriptor], for build: BuildID) async throws {
+        let contexts = verifiedContexts.withLock { verified in
+            Set(inputs.filter { $0.blob == nil && $0.created == nil }.map(\.id))
+                .filter { build.isEmpty || verified[$0] != build }.sorted()
+        }
+        guard try await verify(contexts) else { throw DamagedData() }
+        verifiedContexts.withLock { verified in
+            if verified.count >= Self.verifiedContextsMax { verified = [:] }
+            for layer in contexts { verified[layer] = build }
+        }
+    }
+
+    /// The layers to verify after a failure: the one that the error names, else the inputs that fit the limit.
+    private static func suspects(among inputs: [LayerDescriptor], after error: any Error) -> [Digest] {
+        if case SnapshotError.corruptLayer(let layer, _) = error { return [layer] }
+        var budget = bytesAfterFailureMax
+        var layers: Set<Digest> = []
+        for layer in inputs.sorted(by: { $0.bytes < $1.bytes }) where layer.bytes <= budget {
+            if layers.insert(layer.id).inserted { budget -= layer.bytes }
+        }
+        return layers.sorted()
+    }
+}
+
+/// Work used data that has been quarantined or revoked since, so it has to start again from its inputs.
+package struct DamagedData: Error, CustomStringConvertible {
+    /// Each attempt replaces all damaged data that it finds; if there is always more, the disk is failing.
+    private static let attemptsMax = 4
+
+    /// Creates the error.
+    package init() {}
+
+    package var description: String {
+        "stored data of the result was damaged; see `peerbuild status` and the node's log, and check its disk and memory"
+    }
+
+    /// Runs `work` again when it throws this error; `isRetry` is false for the first attempt.
+    package static func retrying<Value>(_ work: (_ isRetry: Bool) async throws -> Value) async throws -> Value {
+        for attempt in 0..<attemptsMax - 1 {
+            do { return try await work(attempt > 0) } catch is DamagedData { try Task.checkCancellation() }
+        }
+        return try await work(true)
+    }
+}

@@ -1,0 +1,211 @@
+package import CacheMap
+package import CacheRecords
+package import Cluster
+package import ClusterModel
+internal import Foundation
+package import Gossip
+internal import Interfaces
+package import Logging
+internal import OCI
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+
+/// Keeps this node's `InvalidationTable` durable and equal to those of the other nodes.
+///
+/// New invalidations are broadcast to all live peers. A peer that missed some gets them by anti-entropy: as soon as it is
+/// reachable again, and periodically. A cluster that never invalidated a key sends nothing.
+package actor Invalidations {
+    private static let retryDelay = Duration.seconds(1)
+    /// Covers an executor that refreshed a step after its coordinator died.
+    private static let antiEntropyPeriod = Duration.seconds(30)
+    /// A sweep reads all records, so one follows another after this pause; lookups do not depend on sweeps.
+    private static let sweepPause = Duration.seconds(5)
+    /// About 220 KB.
+    private static let entriesPerMessage = 4_096
+
+    private typealias Request = Peerbuild_Peer_V1_InvalidationRequest
+
+    private let state: Mutex<InvalidationTable>
+    private let store: RecordStore
+    private let digests: CacheMapShell
+    private let dialer: any PeerDialer
+    private let jobs: TaskRegistry
+    private let logger: Logger
+    private var listener: @Sendable ([Invalidation]) async -> Void = { _ in }
+    /// The next broadcast, and the one in progress.
+    private var queued: (entries: [Invalidation], done: Promise<Void>)?
+    private var sending: Promise<Void>?
+    /// Peers with an anti-entropy job, and whether another exchange was requested since its last one began.
+    private var repairs: [PeerID: Bool] = [:]
+    /// The highest horizon of any peer.
+    private var peerHorizon: Int64 = 0
+    private let sweeps = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
+
+    package init(store: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+        state = Mutex(try store.invalidations())
+        self.store = store
+        self.digests = digests
+        self.dialer = dialer
+        self.jobs = jobs
+        self.logger = logger
+    }
+
+    /// The table as it is now.
+    package nonisolated var table: InvalidationTable { state.withLock { $0 } }
+
+    /// A generation above all that this node knows.
+    package nonisolated func nextGeneration() -> Int64 {
+        table.nextGeneration(now: UnixTime.now(), jitter: .random(in: 0...(.max)))
+    }
+
+    /// Starts sweeps and anti-entropy; `listener` gets all new invalidations.
+    package func start(_ listener: @escaping @Sendable ([Invalidation]) async -> Void) {
+        self.listener = listener
+        if !table.isEmpty { sweeps.continuation.yield() }
+        jobs.start { [requests = sweeps.stream] in
+            for await _ in requests {
+                await self.sweep()
+                try? await Task.sleep(for: Self.sweepPause)
+            }
+        }
+        jobs.start { [dialer] in
+            while (try? await Task.sleep(for: Self.antiEntropyPeriod)) != nil {
+                if let peer = dialer.livePeers.randomElement() { await self.repair(peer.id) }
+            }
+        }
+    }
+
+    /// Applies invalidations to this node only.
+    package func apply(_ entries: [Invalidation]) async {
+        let new = state.withLock { $0.merge(entries) }
+        guard !new.isEmpty else { return }
+        await listener(new)
+        do {
+            try await BlockingThread.runPooled { [store] in try store.store(new) }
+        } catch {
+            // They apply until a restart, after which the peers send them again.
+            logger.error("cannot store cache invalidations", metadata: ["error": "\(error)"])
+        }
+        sweeps.continuation.yield()
+    }
+
+    // MARK: Broadcast
+
+    /// Applies invalidations to this node and starts their broadcast; `flush` waits for it.
+    package func publish(_ entries: [Invalidation]) async {
+        if queued == nil, sending == nil { jobs.start { await self.broadcast() } }
+        queued = ((queued?.entries ?? []) + entries, queued?.done ?? Promise())
+        await apply(entries)
+    }
+
+    /// Waits until every live peer has acknowledged all that was published, or has timed out: 10 s at most.
+    package func flush() async {
+        guard let done = queued?.done ?? sending else { return }
+        _ = try? await withTimeLimit(PeerCalls.answerLimit * 2) { try await done.value }
+    }
+
+    private func broadcast() async {
+        while let (entries, done) = queued {
+            (queued, sending) = (nil, done)
+            await withDiscardingTaskGroup { group in
+                for peer in dialer.livePeers.map(\.id) {
+                    group.addTask {
+                        do { try await self.send(entries, to: peer) } catch { await self.repair(peer) }
+                    }
+                }
+            }
+            done.fulfil(())
+        }
+        sending = nil
+    }
+
+    private nonisolated func send(_ entries: [Invalidation], to peer: PeerID) async throws {
+        for start in stride(from: 0, to: entries.count, by: Self.entriesPerMessage) {
+            var request = Request()
+            request.entries = entries[start...].prefix(Self.entriesPerMessage).map { entry in
+                .with {
+                    $0.key = Data(entry.key.digest.bytes)
+                    $0.generation = entry.generation
+                    if let holder = entry.holder { $0.holder = holder.rawValue }
+                }
+            }
+            _ = try await PeerCalls(dialer: dialer).invalidate(request, at: peer)
+        }
+    }
+
+    /// Applies what a peer sends, and tells it which buckets of its table differ from this node's.
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Request.self)
+        await apply(
+            try request.entries.map {
+                Invalidation(
+                    key: CacheKey(try PeerMessage.digest($0.key)), generation: $0.generation,
+                    holder: $0.hasHolder ? PeerID(rawValue: $0.holder) : nil)
+            })
+        if request.horizon > max(peerHorizon, table.horizon) {
+            peerHorizon = request.horizon
+            sweeps.continuation.yield()
+        }
+        var response = Peerbuild_Peer_V1_InvalidationResponse()
+        response.buckets = table.buckets(differingFrom: request.checksums).map { UInt32($0) }
+        try await stream.send(response)
+        await stream.finish()
+    }
+
+    // MARK: Anti-entropy
+
+    /// Sends a member that joins or comes back the invalidations that it lacks; it does the same for this node.
+    package func memberChanged(_ change: MemberChange) {
+        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), change.member.id != dialer.selfID
+        else { return }
+        repair(change.member.id)
+    }
+
+    private func repair(_ peer: PeerID) {
+        guard !table.isEmpty, repairs.updateValue(true, forKey: peer) == nil else { return }
+        jobs.start { await self.keepRepairing(peer) }
+    }
+
+    private func keepRepairing(_ peer: PeerID) async {
+        defer { repairs[peer] = nil }
+        // All members see the peer return at about the same time: after the first one, the others have nothing to send.
+        var delay = Duration.milliseconds(Int.random(in: 0...min(2_000, 10 * dialer.livePeers.count)))
+        while repairs[peer] == true, (try? await Task.sleep(for: delay)) != nil, dialer.isLive(peer) {
+            repairs[peer] = false
+            delay = Self.retryDelay
+            do {
+                var request = Request()
+                (request.checksums, request.horizon) = (table.checksums, table.horizon)
+                let buckets = try await PeerCalls(dialer: dialer).invalidate(request, at: peer).buckets
+                if !buckets.isEmpty { try await send(table.entries(in: Set(buckets.map { Int($0) })), to: peer) }
+            } catch {
+                repairs[peer] = true
+                logger.debug(
+                    "cannot send cache invalidations; retrying",
+                    metadata: ["node": "\(dialer.name(of: peer))", "error": "\(error)"])
+            }
+        }
+    }
+
+    // MARK: Sweep
+
+    /// Deletes invalid records and withdraws their keys from the cache map; then the table can drop its oldest entries.
+    private func sweep() async {
+        let table = table
+        let horizon = max(peerHorizon, table.horizonForCapacity)
+        do {
+            let deleted = try await BlockingThread.run { [store] in try store.sweep(table, horizon: horizon) }
+            state.withLock { $0.compact(to: horizon) }
+            guard !deleted.isEmpty else { return }
+            await digests.remove(deleted)
+            // The replacement of a deleted record may have been announced just before.
+            let replaced = try deleted.compactMap { key in
+                try store.record(for: key).map { MapEntry(key: key, cost: $0.cost, lastUsed: $0.lastUsed) }
+            }
+            if !replaced.isEmpty { await digests.add(replaced) }
+        } catch {
+            logger.error("cannot delete invalidated cache records", metadata: ["error": "\(error)"])
+        }
+    }
+}

@@ -1,0 +1,142 @@
+internal import CacheMap
+package import CacheRecords
+package import Cluster
+package import ClusterModel
+package import Gossip
+internal import Interfaces
+package import Logging
+internal import OCI
+internal import Solver
+
+/// Makes one result of two that nodes made of a key while they could not talk to each other.
+///
+/// What is in use stays: a record that gives way leaves its layers, which builds and other records may stand on, to the
+/// collection.
+package actor RecordReconciliation {
+    /// Keys in one question: their records come back whole.
+    private static let keysAtOnceMax = 64
+    /// Records that are compared with one peer, the latest ones.
+    private static let keysMax = 65_536
+    private static let pause = Duration.seconds(5)
+
+    private var reunion: Reconciliation
+    private let store: RecordStore
+    private let records: RecordIndex
+    private let fetcher: LayerFetcher
+    private let dialer: any PeerDialer
+    private let jobs: TaskRegistry
+    private let logger: Logger
+
+    package init(
+        store: RecordStore, records: RecordIndex, fetcher: LayerFetcher, dialer: any PeerDialer, jobs: TaskRegistry,
+        logger: Logger
+    ) {
+        reunion = Reconciliation(started: Self.now())
+        self.store = store
+        self.records = records
+        var background = fetcher
+        background.priority = .prefetch
+        self.fetcher = background
+        self.dialer = dialer
+        self.jobs = jobs
+        self.logger = logger
+    }
+
+    private static func now() -> Int64 { UnixTime.now() / 1_000_000_000 }
+
+    /// Compares results with a member that comes back after it was out of reach.
+    package func memberChanged(_ change: MemberChange) {
+        let peer = change.member.id
+        guard peer != dialer.selfID else { return }
+        switch change.kind {
+        case .suspected: handle(.suspected(peer, at: Self.now()))
+        case .refuted: handle(.refuted(peer))
+        case .died: handle(.died(peer, at: Self.now()))
+        case .joined, .restarted, .returned:
+            // A boot id has the Unix seconds of the start in its upper half.
+            guard change.member.isUp else { return }
+            handle(.up(peer, started: Int64(change.member.bootID >> 32), at: Self.now()))
+        case .updated, .left, .load, .holdings, .condition: break
+        }
+    }
+
+    private func handle(_ event: Reconciliation.Event) {
+        for effect in reunion.handle(event) {
+            switch effect {
+            case .compare(let peer, let since, let number):
+                jobs.start { await self.compare(with: peer, since: since, number: number) }
+            case .rest(let peer):
+                jobs.start {
+                    guard (try? await Task.sleep(for: Self.pause)) != nil else { return }
+                    await self.handle(.rested(peer))
+                }
+            }
+        }
+    }
+
+    /// A peer has results that rank before this node's: it says how many seconds back.
+    package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+        guard let message = try await stream.receive() else { return }
+        var reader = ByteReader(message)
+        let seconds = try reader.read(UInt32.self)
+        await stream.finish()
+        handle(.asked(peer, since: Self.now() - Int64(seconds)))
+    }
+
+    private func ask(_ peer: PeerID, since: Int64) async throws {
+        var writer = ByteWriter(capacity: 4)
+        writer.append(UInt32(clamping: Self.now() - since))
+        let stream = try await dialer.open(.reunion, to: peer)
+        defer { stream.reset() }
+        try await stream.send(writer.bytes)
+        await stream.finish()
+        while try await stream.receive() != nil {}
+    }
+
+    private func compare(with peer: PeerID, since: Int64, number: UInt64) async {
+        do {
+            var hasBetter = false
+            var keys = try store.keys(recordedSince: since, atMost: Self.keysMax)[...]
+            while !keys.isEmpty {
+                let some = Array(keys.prefix(Self.keysAtOnceMax))
+                keys = keys.dropFirst(some.count)
+                let answers = try await PeerCalls(dialer: dialer).have(some, at: peer)
+                for (key, theirs) in zip(some, answers) {
+                    if let theirs, try await settle(key, theirs, of: peer) { hasBetter = true }
+                }
+            }
+            if hasBetter { try await ask(peer, since: since) }
+            handle(.compared(peer, number: number))
+        } catch {
+            logger.debug(
+                "results were not compared with those of a member that was away",
+                metadata: ["node": "\(dialer.name(of: peer))", "error": "\(error)"])
+            handle(.failed(peer, number: number))
+        }
+    }
+
+    /// Takes a peer's result in place of this node's own if it ranks before it; the layers come first.
+    ///
+    /// - Returns: whether the own one ranks before the peer's.
+    private func settle(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
+        guard !theirs.isKeyOnly, let own = try store.record(for: key), !FoundRecord(own, holders: []).isKeyOnly,
+            records.isValid(FoundRecord(own, holders: [])),
+            records.isValid(theirs)
+        else { return false }
+        let ranks = (own: ResultRank(own.outputs), theirs: ResultRank(theirs.result.outputs))
+        guard ranks.theirs < ranks.own else { return ranks.own < ranks.theirs }
+        let held = LayerPins(fetcher.snapshots)
+        defer { held.release() }
+        for case let chain? in theirs.result.outputs {
+            let tree = Assignment.Input(chain: chain, holders: [peer])
+            _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+        }
+        let aliases = try store.aliasesWithReads(of: key)
+        try await records.add(theirs, key: key, aliases: [], cost: own.cost, name: own.description)
+        for (alias, reads) in aliases { try await records.add(alias: alias, reads: reads, to: key) }
+        logger.info(
+            "a step had run in both parts of the cluster; its first result counts",
+            metadata: ["step": "\(own.description)", "node": "\(dialer.name(of: peer))"])
+        return false
+    }
+}

@@ -1,0 +1,129 @@
+internal import CacheMap
+internal import CacheRecords
+package import Cluster
+package import ClusterModel
+internal import ContentStore
+internal import Foundation
+internal import Interfaces
+internal import OCI
+internal import Snapshots
+internal import Solver
+internal import SwiftProtobuf
+internal import Tasks
+
+/// Keeps copies of other nodes' results: the serving side of "copies".
+package struct ReplicaReceiver: Sendable {
+    /// Other keys of one result that travel with it.
+    static let aliasesMax = 1_024
+    /// A giver sends its next result at once.
+    private static let offerLimit = Duration.seconds(30)
+
+    private let stores: NodeStores
+    private let records: RecordIndex
+    private let fetcher: LayerFetcher
+    private let disk: GarbageCollector
+    private let cluster: ClusterShell
+    private let digests: CacheMapShell
+
+    /// Takes the parts of the node that keeps the copies.
+    package init(
+        stores: NodeStores, records: RecordIndex, fetcher: LayerFetcher, cluster: ClusterShell, digests: CacheMapShell
+    ) {
+        self.stores = stores
+        (self.records, self.fetcher, disk) = (records, fetcher.forCopies, fetcher.disk)
+        self.cluster = cluster
+        self.digests = digests
+    }
+
+    /// Answers each result that the peer offers, once it is durable here or refused, until the peer ends the stream.
+    package func serve(_ stream: any PeerStream, from giver: PeerID) async throws {
+        var answer = Peerbuild_Peer_V1_CopyAnswer()
+        while true {
+            // After the record is stored: a drain that begins later finds it, and gives it on.
+            answer.draining = cluster.isDraining
+            try await stream.send(answer)
+            let late = PeerCallError.malformed("no result within \(Self.offerLimit)")
+            let next = try await withTimeLimit(Self.offerLimit, orThrow: late) { try await stream.receive() }
+            guard let next, !answer.draining else { return await stream.finish() }
+            answer = try await take(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: giver)
+        }
+    }
+
+    private func take(
+        _ offer: Peerbuild_Peer_V1_CopyOffer, from giver: PeerID
+    ) async throws -> Peerbuild_Peer_V1_CopyAnswer {
+        guard offer.aliases.count <= Self.aliasesMax else {
+            throw PeerCallError.malformed("\(offer.aliases.count) aliases")
+        }
+        let found = try PeerMessage.record(offer.record)
+        // With the giver's times: a copy of something old must not outlast what this node uses.
+        let now = UnixTime.now() / 1_000_000_000
+        var record = CacheRecord(
+            key: CacheKey(try PeerMessage.digest(offer.key)), canonicalKey: found.canonicalKey,
+            outputs: found.result.outputs, created: min(max(0, offer.created), now),
+            lastUsed: min(max(0, offer.lastUsed), now), cost: offer.cost.isFinite ? max(0, offer.cost) : 0,
+            description: offer.name)
+        record.lineage = found.result.lineage
+        // The giver has not heard of the invalidation yet; there is nothing to keep.
+        guard record.key != record.canonicalKey || records.isValid(found) else { return .init() }
+        let aliases = try zip(offer.aliases, offer.aliasReads).map {
+            (CacheKey(try PeerMessage.digest($0)), try PeerMessage.lineage($1))
+        }
+        let held = LayerPins(stores.snapshots)
+        defer { held.release() }
+        var answer = Peerbuild_Peer_V1_CopyAnswer()
+        do {
+            if records.local(record.key) == nil {
+                answer.bytes = try await pull(record, from: giver, bytesMax: offer.bytesMax, into: held)
+            }
+            try await keep(record, aliases)
+        } catch {
+            try Task.checkCancellation()
+            return .with { $0.refusal = "\(error)" }
+        }
+        if records.local(record.key) == nil { answer.refusal = "it is removing a layer of the result" }
+        return answer
+    }
+
+    /// Brings the layers here, and the blobs that images know them by; returns the bytes of the layers that were missing.
+    private func pull(
+        _ record: CacheRecord, from giver: PeerID, bytesMax: Int64, into held: LayerPins
+    ) async throws -> Int64 {
+        let chains = record.outputs.compactMap(\.self)
+        var seen: Set<Digest> = []
+        let missing = chains.flatMap(\.layers).filter { seen.insert($0.id).inserted && !held.hold([$0.id]) }
+        guard !missing.isEmpty else { return 0 }
+        guard bytesMax <= 0 || missing.totalBytes <= bytesMax else {
+            throw VertexFailure("it lacks \(missing.totalBytes) bytes, more than the result is worth")
+        }
+        guard await disk.makeRoom(forCopyOf: missing.totalBytes) else { throw NoRoom() }
+        for chain in chains {
+            let tree = Assignment.Input(chain: chain, holders: [giver])
+            _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+        }
+        // The result is whole without them: an export gets a missing blob elsewhere.
+        for blob in missing.compactMap(\.blob) where await disk.makeRoom(forCopyOf: blob.size) {
+            _ = try await fetcher.fetchBlob(blob, first: giver)
+        }
+        return missing.totalBytes
+    }
+
+    /// Stores and announces what this node lacks of a record; a result that it has under one of the keys stays.
+    private func keep(_ record: CacheRecord, _ aliases: [(CacheKey, Lineage)]) async throws {
+        var key = record.key
+        if records.local(key) != nil, let own = try stores.records.record(for: key) {
+            key = own.key
+            if own.lastUsed < record.lastUsed { try stores.records.touch(key, at: record.lastUsed) }
+        } else {
+            try stores.records.store(record)
+            await digests.add([MapEntry(key: key, cost: record.cost, lastUsed: record.lastUsed)])
+        }
+        for (alias, reads) in aliases where records.local(alias) == nil {
+            try await records.add(alias: alias, reads: reads, to: key)
+        }
+    }
+
+    private struct NoRoom: Error, CustomStringConvertible {
+        var description: String { "its disk has no room" }
+    }
+}

@@ -1,0 +1,64 @@
+internal import ClusterModel
+package import DashboardModel
+package import Interfaces
+internal import Synchronization
+package import Telemetry
+
+/// Counts of a node since its start.
+package final class RuntimeCounters: Sendable {
+    /// The counts that only metrics show.
+    package let meters = Meters()
+    private let values = Mutex(NodeCounters())
+    private let recent = Mutex(RecentPulls())
+
+    package init() {}
+
+    /// The last bytes that came from other nodes.
+    package var pulls: RecentPulls { recent.withLock { $0 } }
+
+    /// Counts bytes of content that have come from a peer.
+    func add(pulled bytes: Int64, from peer: PeerID) {
+        add(\.layerBytesPulled, UInt64(max(0, bytes)))
+        recent.withLock { $0.add(bytes, from: peer, at: UnixTime.now()) }
+    }
+
+    /// Counts on; a counter that is full begins at 0 again.
+    package func add(_ counter: any WritableKeyPath<NodeCounters, UInt64> & Sendable, _ amount: UInt64) {
+        values.withLock { $0[keyPath: counter] &+= amount }
+    }
+
+    package var current: NodeCounters { values.withLock { $0 } }
+}
+
+/// Counts what moves on behalf of one piece of work: a step, an export.
+///
+/// It travels with the task, so that all that the work calls counts in it, however deep.
+package final class TransferTally: Sendable {
+    @TaskLocal package static var current: TransferTally?
+
+    private let bytes = Mutex(MovedBytes())
+
+    package init() {}
+
+    package var value: MovedBytes { bytes.withLock { $0 } }
+
+    func add(_ kind: any WritableKeyPath<MovedBytes, Int64> & Sendable, _ amount: Int64) {
+        bytes.withLock { $0[keyPath: kind] &+= amount }
+    }
+
+    func add(pulled amount: Int64, from peer: PeerID) {
+        bytes.withLock {
+            $0.pulled &+= amount
+            $0.served[peer, default: 0] &+= amount
+        }
+    }
+
+    package func add(_ moved: MovedBytes) { bytes.withLock { $0 = $0 + moved } }
+
+    /// Runs `body` and says what it moved.
+    package static func counting<T>(_ body: () async throws -> T) async rethrows -> (T, MovedBytes) {
+        let tally = TransferTally()
+        let value = try await $current.withValue(tally) { try await body() }
+        return (value, tally.value)
+    }
+}

@@ -1,0 +1,261 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Gossip
+package import Interfaces
+internal import Logging
+package import OCI
+internal import Snapshots
+internal import Solver
+internal import Synchronization
+internal import Tasks
+internal import Transfer
+package import Worker
+
+/// This node's replicas of the cluster's cache mounts (docs/decisions/002-cache-mounts.md).
+///
+/// Steps use plain directories. After a step its directory is saved as a snapshot; before a step, the snapshots of all
+/// other replicas with writes that the directory lacks are merged into it.
+package final class ClusterMounts: CacheMountKeeper {
+    /// After a directory has turned out to be too large for a snapshot, so much time passes before it is read again.
+    static let retryDelay = Duration.seconds(300)
+    /// Files whose digests stay in memory, of all mounts together; beyond it the other mounts are read anew.
+    static let digestsMax = 2 * MountCopies.entriesMax
+    /// Generations that are remembered; beyond it those of mounts without a directory here are dropped.
+    static let generationsMax = 4_096
+
+    private struct State {
+        var mounts: [CacheMountDirectory: KeptMount] = [:]
+        /// By key, for mounts that were reset.
+        var generations: [String: MountGeneration] = [:]
+    }
+
+    let settings: MountSettings
+    let dialer: any PeerDialer
+    let peers: MountPeers
+    let copies: MountCopies
+    let spares: MountSpares
+    let layers: VersionLayers
+    let jobs: TaskRegistry
+    let logger: Logger
+    private let claims: Claims
+    private let state: Mutex<State>
+
+    init(
+        _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
+        slots: Slots, claims: Claims, jobs: TaskRegistry, logger: Logger
+    ) {
+        self.settings = settings
+        self.claims = claims
+        self.jobs = jobs
+        self.logger = logger
+        dialer = claims.dialer
+        peers = MountPeers(dialer: dialer)
+        let layers = VersionLayers(fetcher.snapshots)
+        self.layers = layers
+        copies = MountCopies(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
+        spares = MountSpares(shelf: shelf) { slots.current.running == 0 }
+        var found = State()
+        for directory in shelf.directories {
+            let mount = KeptMount(found: directory, layers: layers)
+            if !settings.isShared(mount.facts.id) { mount.change { $0.dropSnapshot() } }
+            found.mounts[directory] = mount
+            found.generations[directory.key] = mount.facts.generation.latest(
+                found.generations[directory.key] ?? MountGeneration())
+        }
+        state = Mutex(found)
+    }
+
+    /// The layer of each directory's snapshot, by the directory's name: it counts and goes with the directory.
+    package var versions: [String: Digest] {
+        all.reduce(into: [:]) { $0[$1.directory.name] = $1.facts.snapshot?.layer.id }
+    }
+
+    var all: [KeptMount] { state.withLock { Array($0.mounts.values) } }
+
+    /// The replica of a directory that the caller has leased.
+    func mount(of directory: CacheMountDirectory, id: String) -> KeptMount {
+        let mount = state.withLock { state in
+            let generation = state.generations[directory.key] ?? MountGeneration()
+            let mount = state.mounts[directory] ?? KeptMount(directory, generation: generation, layers: layers)
+            state.mounts[directory] = mount
+            return mount
+        }
+        if mount.facts.id != id { mount.change { $0.id = id } }
+        return mount
+    }
+
+    /// Whether the mount is exchanged with other nodes now.
+    func isExchanged(_ id: String) -> Bool { settings.isShared(id) && !dialer.livePeers.isEmpty }
+
+    // MARK: Generations and status
+
+    /// Takes the generation of a mount if it is later than this node's, and returns the later one.
+    ///
+    /// `build` resets the mount, unless it has done so before. A mount of `--local-cache-mount` ignores other nodes.
+    @discardableResult
+    func adopt(_ other: MountGeneration, of key: String, resetBy build: String? = nil) -> MountGeneration {
+        state.withLock { state in
+            let isLocal = state.mounts.contains { $0.key.key == key && !settings.isShared($0.value.facts.id) }
+            var generation = (state.generations[key] ?? MountGeneration()).latest(isLocal ? MountGeneration() : other)
+            if let build {
+                let hash = Digest.of(Array(build.utf8)).bytes.prefix(8).reduce(UInt64(0)) { $0 << 8 | UInt64($1) }
+                generation = generation.reset(by: hash, unixMilliseconds: UnixTime.milliseconds)
+            }
+            guard generation != MountGeneration() else { return generation }
+            if state.generations.count >= Self.generationsMax {
+                let keys = Set(state.mounts.keys.map(\.key))
+                state.generations = state.generations.filter { keys.contains($0.key) }
+            }
+            state.generations[key] = generation
+            return generation
+        }
+    }
+
+    func generation(of key: String) -> MountGeneration { state.withLock { $0.generations[key] ?? MountGeneration() } }
+
+    /// The name of the reset that has to precede a lease, if this node has directories of an earlier generation.
+    func dueReset(of key: String) -> String? {
+        let id = generation(of: key).id
+        return all.contains { $0.directory.key == key && $0.facts.generation.id != id } ? "\(id)" : nil
+    }
+
+    /// The replicas of the mount's current generation that this node gives to others.
+    func replicas(of key: String) -> [KeptMount] {
+        let id = generation(of: key).id
+        return all.filter { $0.directory.key == key && $0.facts.generation.id == id && settings.isShared($0.facts.id) }
+    }
+
+    func status(of key: String) -> MountStatus {
+        let facts = replicas(of: key).map(\.facts)
+        let isLocal = all.contains { $0.directory.key == key && !settings.isShared($0.facts.id) }
+        return MountStatus(
+            generation: isLocal ? MountGeneration() : generation(of: key),
+            vector: facts.reduce(VersionVector()) { $0.merging($1.vector) },
+            failure: facts.filter(\.hasUnsavedWrites).compactMap(\.failure?.cause).first)
+    }
+
+    /// The newest snapshot of this node with writes that `vector` lacks.
+    func snapshot(
+        of key: String, generation: UInt64, beyond vector: VersionVector, pinnedIn held: LayerPins
+    ) -> KeptMount.Snapshot? {
+        replicas(of: key).filter { $0.facts.generation.id == generation && !vector.covers($0.facts.vector) }
+            .max { $0.facts.vector.latest < $1.facts.vector.latest }?.snapshot(pinnedIn: held)
+    }
+
+    // MARK: Steps
+
+    /// Waits for the mount's arbiter.
+    package func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void {
+        guard isExchanged(use.id) else { return {} }
+        let lock = MountLock(claims: claims, key: CacheKey(Self.name(of: use.key)))
+        let claim = try await lock.acquire()
+        let (ends, end) = AsyncStream.makeStream(of: Void.self)
+        jobs.start { await lock.hold(claim) { for await _ in ends {} } }
+        return { end.finish() }
+    }
+
+    /// The digest by which nodes are ranked for a mount, and under which its lock is claimed.
+    static func name(of key: String) -> Digest { Digest.of(Array("cache mount \(key)".utf8)) }
+
+    /// Asks all members what they have of the mount, and settles its generation.
+    package func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan {
+        let members = isExchanged(use.id) ? dialer.livePeers.map(\.id) : []
+        let notice = "waiting for other nodes to save the cache mount \(use.id)"
+        let answers = try await WaitNotice.during(notice, context.progress) { _ in
+            let answers = await peers.find(use.key, generation(of: use.key), at: members)
+            let known = answers.reduce(generation(of: use.key)) { $0.latest($1.1?.generation ?? $0) }
+            let settled = adopt(known, of: use.key, resetBy: use.resetBy)
+            // All nodes learn of a reset at once, so that it does not depend on this one's survival.
+            if settled != known { _ = await peers.find(use.key, settled, at: members) }
+            return answers
+        }
+        try Task.checkCancellation()
+        return CacheMountPlan(reset: dueReset(of: use.key)) { [self] directory, create in
+            let entry = MountEntry(mounts: self, mount: mount(of: directory, id: use.id), use: use, context: context)
+            try await entry.run(answers, create)
+        }
+    }
+
+    /// Counts the step's writes as finished; the snapshot is made beside the rest of the build.
+    package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse) {
+        guard let mount = state.withLock({ $0.mounts[directory] }) else { return }
+        mount.change {
+            $0.users -= 1
+            guard use.writes else { return }
+            ($0.writers, $0.ended, $0.written) = ($0.writers - 1, $0.ended + 1, UnixTime.milliseconds)
+            $0.sources.record(use.sources, unixNanoseconds: UnixTime.now())
+        }
+        guard use.writes, isExchanged(use.id) else { return }
+        jobs.start { [self] in
+            await save(mount)
+            spares.offer(mount, of: self)
+        }
+    }
+
+    /// Lets go of the directory's snapshot, and of one that is being made.
+    package func forget(_ directory: CacheMountDirectory) {
+        guard let mount = state.withLock({ $0.mounts.removeValue(forKey: directory) }) else { return }
+        mount.change { $0.isGone = true }
+        jobs.start { await self.tidyAside() }
+    }
+
+    /// Removes layers that were snapshots.
+    package func tidy() { layers.tidy() }
+
+    func tidyAside() async {
+        if layers.hasLoose { try? await BlockingThread.run { self.tidy() } }
+    }
+
+    // MARK: Snapshots
+
+    /// Saves the writes of the steps that have left a directory so far; a failure is noted in its facts.
+    func save(_ mount: KeptMount) async {
+        let ended = mount.facts.ended
+        guard mount.facts.saved < ended else { return }
+        try? await mount.inTurn { if mount.facts.saved < ended { try await saveInTurn(mount) } }
+        await tidyAside()
+    }
+
+    /// As `MountCopies.save`, with the handling of failures.
+    @discardableResult
+    func saveInTurn(_ mount: KeptMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
+        if let failure = mount.facts.failure, failure.retry > .now { throw VertexFailure(failure.cause.reason) }
+        defer { boundDigests(keeping: mount) }
+        do {
+            do { return try await copies.save(mount, isInitial: isInitial) } catch SnapshotError.corruptLayer {
+                await verifySnapshot(of: mount)
+                return try await copies.save(mount, isInitial: isInitial)
+            }
+        } catch {
+            try Task.checkCancellation()
+            guard !mount.facts.isGone else { throw error }
+            var cause = KeptMount.Failure(reason: "\(error)", isPermanent: false)
+            if case SnapshotError.unsupported = error { cause.isPermanent = true }
+            mount.change { $0.failure = (cause, .now + (cause.isPermanent ? Self.retryDelay : .zero)) }
+            mount.forgetDigests()
+            logger.warning(
+                "a cache mount cannot be replicated; make it smaller, free space, or name it in --local-cache-mount",
+                metadata: ["id": "\(mount.facts.id)", "error": "\(error)"])
+            throw error
+        }
+    }
+
+    func boundDigests(keeping mount: KeptMount) {
+        let mounts = all
+        guard mounts.reduce(0, { $0 + $1.facts.digests.count }) > Self.digestsMax else { return }
+        for other in mounts where other !== mount || other.facts.digests.count > Self.digestsMax {
+            other.forgetDigests()
+        }
+    }
+
+    /// Reads a snapshot again, and drops it if it is damaged; the caller has the mount's turn.
+    func verifySnapshot(of mount: KeptMount) async {
+        guard let layer = mount.facts.snapshot?.layer.id, await copies.isDamaged(layer) else { return }
+        logger.warning(
+            "the snapshot of a cache mount is damaged, and is made again from its directory",
+            metadata: ["id": "\(mount.facts.id)", "layer": "\(layer)"])
+        mount.change { $0.dropSnapshot() }
+    }
+}

@@ -1,0 +1,221 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+internal import Interfaces
+internal import Logging
+internal import OCI
+internal import Snapshots
+internal import Solver
+internal import Transfer
+internal import Worker
+
+/// A step's entry into the directory of a cache mount: brings it up to date, and warns of what the step will miss.
+struct MountEntry {
+    /// Parts of the ids of well-known caches whose tools go by content or version, and never by modification time.
+    private static let contentKeyedCaches = [
+        "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
+        ".npm", "pnpm", "yarn", ".m2", ".gradle", ".nuget", "cargo/registry", "cargo/git", "ccache",
+    ]
+
+    let mounts: ClusterMounts
+    let mount: KeptMount
+    let use: CacheMountUse
+    let context: OperationContext
+
+    /// `answers` are what the other members had of the mount when the step asked; nil where one did not answer.
+    ///
+    /// - Throws: `CancellationError`, the errors of `create`, and a failure that sends the step to another node.
+    func run(_ answers: [(PeerID, MountStatus?)], _ create: CacheMountPlan.Create) async throws {
+        var update = MountUpdate(mount, of: mounts)
+        update.progress = context.progress
+        let isExchanged = mounts.isExchanged(use.id)
+        if isExchanged { try await pull(answers, with: update) }
+        let notice = "waiting for the cache mount \(use.id), which is being saved or merged for another step"
+        try await WaitNotice.during(notice, context.progress) { isOver in
+            try await mount.inTurn {
+                isOver()
+                try await update.restoreIfNeeded()
+                if !mount.directory.isThere {
+                    try await create()
+                    if isExchanged, use.hasInitialContent { _ = try? await mounts.saveInTurn(mount, isInitial: true) }
+                }
+                try Task.checkCancellation()
+                if use.writes { warnOfBackdatedSources() }
+                mount.change {
+                    $0.users += 1
+                    guard use.writes else { return }
+                    ($0.writers, $0.written) = ($0.writers + 1, UnixTime.milliseconds)
+                    $0.sources.record(use.sources, unixNanoseconds: UnixTime.now())
+                }
+            }
+        }
+    }
+
+    private func pull(_ answers: [(PeerID, MountStatus?)], with update: MountUpdate) async throws {
+        for other in mounts.replicas(of: use.key) where other !== mount { await mounts.save(other) }
+        let own = mounts.status(of: use.key)
+        var holders: [(node: PeerID, status: MountStatus)] = []
+        for (node, status) in answers {
+            guard let status else {
+                warn(missing: node, "it did not answer")
+                continue
+            }
+            if status.generation.id == mount.facts.generation.id { holders.append((node, status)) }
+        }
+        // The newest snapshot often contains the others.
+        holders.sort { $0.status.vector.latest > $1.status.vector.latest }
+        for (node, status) in holders {
+            guard let failure = status.failure else { continue }
+            if failure.isPermanent { try refuse(for: node, failure.reason) }
+            warn(missing: node, failure.reason)
+        }
+        for (node, status) in [(node: mounts.dialer.selfID, status: own)] + holders {
+            do { try await update.pull(status.vector, from: node) } catch {
+                try Task.checkCancellation()
+                if error is MountCopies.NoRoom, status.vector.covers(own.vector) { try refuse(for: node, "\(error)") }
+                warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
+            }
+        }
+    }
+
+    /// Refuses the step, so that it goes to a node whose writes cannot come here.
+    ///
+    /// Returns if that node takes no steps, or if this one has such writes too: then each would refuse it.
+    private func refuse(for node: PeerID, _ reason: String) throws {
+        guard mounts.status(of: use.key).failure == nil,
+            mounts.dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining })
+        else { return }
+        throw VertexFailure(
+            "the cache mount \(use.id) cannot be copied from node \(mounts.dialer.name(of: node)) (\(reason)), so the step "
+                + "has to run there; prune the mount, or name it in --local-cache-mount", blame: .node(.other))
+    }
+
+    private func warn(missing node: PeerID, _ reason: String) {
+        let name = mounts.dialer.name(of: node)
+        warn("may lack files that steps wrote on node \(name): \(reason)")
+        mounts.logger.warning(
+            "a step runs without the writes of another node to a cache mount",
+            metadata: ["id": "\(use.id)", "node": "\(name)", "error": "\(reason)"])
+    }
+
+    private func warnOfBackdatedSources() {
+        guard !Self.contentKeyedCaches.contains(where: { use.id.contains($0) }) else { return }
+        let paths = mount.facts.sources.backdatedChanges(in: use.sources)
+        guard let first = paths.first else { return }
+        let more = paths.count > 1 ? " (and \(paths.count - 1) more)" : ""
+        warn(
+            "may hold outputs of other sources: \(first)\(more) differs from the last run of this command, but its "
+                + "modification time is older than that run. Tools that compare times (make, ninja, Cargo) will not "
+                + "rebuild it. Give each branch its own mount (id=NAME-$BRANCH), or use sharing=locked and touch the "
+                + "sources in this step")
+    }
+
+    private func warn(_ text: String) {
+        context.log(2, Array("peerbuild: warning: cache mount \(use.id) \(text)\n".utf8))
+    }
+}
+
+/// Merges the writes of other replicas into a directory that the caller has leased.
+struct MountUpdate {
+    /// How long a merge waits for a running step to release its file locks in the mount; then it goes ahead.
+    static let fileLockTimeout = Duration.seconds(600)
+    /// Snapshots that are merged from one node, which has one for each directory of the mount.
+    private static let snapshotsMax = 256
+
+    let mounts: ClusterMounts
+    let mount: KeptMount
+    var copies: MountCopies
+    var progress: OperationContext.Progress = { _, _, _, _, _ in }
+    private let lockDeadline = ContinuousClock.now + MountUpdate.fileLockTimeout
+
+    init(_ mount: KeptMount, of mounts: ClusterMounts) {
+        (self.mounts, self.mount, copies) = (mounts, mount, mounts.copies)
+    }
+
+    private var key: String { mount.directory.key }
+
+    /// Merges snapshots of a node, which may be this one, until the directory has the writes of `wanted`.
+    ///
+    /// Writes that the node no longer has, as after a prune, are no error.
+    func pull(_ wanted: VersionVector, from holder: PeerID) async throws {
+        var failures = 0
+        for _ in 0..<Self.snapshotsMax {
+            do {
+                guard !mount.facts.vector.covers(wanted), try await mergeNext(from: holder) else { return }
+            } catch let locked as MountCopies.Locked {
+                let notice = "waiting for another step to release its file locks in the cache mount \(mount.facts.id)"
+                try await WaitNotice.during(notice, progress) { _ in
+                    repeat {
+                        try await Task.sleep(for: MountPeers.pollPeriod)
+                    } while ContinuousClock.now < lockDeadline && MountCopies.areLocked(locked.inodes)
+                }
+            } catch {
+                try Task.checkCancellation()
+                failures += 1
+                guard failures < MountPeers.attemptsMax, error is LayersUnavailable || error is SnapshotError,
+                    mounts.dialer.isLive(holder)
+                else { throw error }
+                if let missing = error as? LayersUnavailable {
+                    try? await mounts.peers.request(.verify(missing.layer), about: key, at: holder)
+                } else if case SnapshotError.corruptLayer = error {
+                    for replica in mounts.replicas(of: key) {
+                        try await replica.inTurn { await mounts.verifySnapshot(of: replica) }
+                        await mounts.save(replica)
+                    }
+                }
+            }
+        }
+    }
+
+    /// Restores the directory from its snapshot if it needs that; the caller has the mount's turn.
+    func restoreIfNeeded() async throws {
+        guard mount.facts.needsRestore || !mount.directory.isThere else { return }
+        do { try await copies.restore(mount) } catch {
+            try Task.checkCancellation()
+            await mounts.verifySnapshot(of: mount)
+            if mount.facts.snapshot != nil { throw error }
+        }
+        // Nothing is left of what steps may have written to a directory that is gone.
+        if !mount.directory.isThere { mount.change { $0.saved = $0.ended } }
+    }
+
+    /// False if the holder has nothing more.
+    private func mergeNext(from holder: PeerID) async throws -> Bool {
+        let (generation, vector) = (mount.facts.generation.id, mount.facts.vector)
+        guard holder != mounts.dialer.selfID else {
+            let held = LayerPins(mounts.layers.snapshots)
+            defer { held.release() }
+            return try await merge(
+                mounts.snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held), holder)
+        }
+        return try await mounts.peers.call(.open(generation: generation, beyond: vector), about: key, at: holder) {
+            guard case .snapshot(let snapshot) = $0 else {
+                throw PeerCallError.malformed("an answer to another request")
+            }
+            return try await merge(snapshot, holder)
+        }
+    }
+
+    private func merge(_ snapshot: KeptMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
+        guard let snapshot else { return false }
+        let line = "cache mount \(mount.facts.id): merging the changes of \(mounts.dialer.name(of: holder))"
+        progress(line, "", 0, 0, false)
+        defer {
+            progress(line, "", 0, 0, true)
+            mounts.jobs.start { [mounts] in await mounts.tidyAside() }
+        }
+        try await mount.inTurn {
+            guard !mount.facts.vector.covers(snapshot.vector) else { return }
+            try await restoreIfNeeded()
+            let facts = mount.facts
+            let isSaved = facts.snapshot == nil ? !mount.directory.isThere : !facts.hasUnsavedWrites && facts.users == 0
+            let inodes = isSaved ? [] : try await mounts.saveInTurn(mount)
+            try await copies.merge(
+                snapshot.layer, from: [holder], into: mount, guarded: ContinuousClock.now < lockDeadline ? inodes : [])
+            mounts.boundDigests(keeping: mount)
+        }
+        return true
+    }
+}

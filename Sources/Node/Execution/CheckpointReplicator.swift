@@ -1,0 +1,71 @@
+package import CacheMap
+internal import CacheRecords
+internal import Cluster
+package import ClusterCache
+internal import ClusterModel
+internal import Gossip
+internal import Interfaces
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+
+/// Gives another node the results that only the home of one build has: the shell of `CheckpointPolicy`.
+package final class CheckpointReplicator: Sendable {
+    private let build: Digest
+    private let store: RecordStore
+    private let executor: Executor
+    private let mounts: ClusterMounts
+    /// Ids of the cache mounts that the build's steps have used on this node.
+    private let usedMounts = Mutex<Set<String>>([])
+    private let results = Mutex(CheckpointPolicy())
+    /// The end of the last copy, and how long a step waits for it.
+    private let last = Mutex<(end: Promise<Void>, until: ContinuousClock.Instant)?>(nil)
+
+    /// Begins for the build with this reference.
+    package init(build: String, stores: NodeStores, executor: Executor, mounts: ClusterMounts) {
+        self.build = Digest.of(build.utf8)
+        store = stores.records
+        self.executor = executor
+        self.mounts = mounts
+    }
+
+    /// Runs a step of the build at this node, once earlier results have their copy or that takes too long.
+    ///
+    /// The step's result will be recorded under `key`; `mountIDs` are the ids of its cache mounts.
+    package func running(
+        _ key: CacheKey, mountIDs: [String], _ step: () async throws -> StepRequest.Outcome
+    ) async throws -> StepRequest.Outcome {
+        var made: (key: CacheKey, seconds: Double)?
+        begin(results.withLock { $0.placed() })
+        defer { begin(results.withLock { $0.ended(making: made) }) }
+        if let (end, until) = last.withLock({ $0 }), end.outcome == nil, until > .now {
+            _ = try await withTimeLimit(until - .now) { try await end.value }
+        }
+        let outcome = try await step()
+        usedMounts.withLock { $0.formUnion(mountIDs) }
+        if case .finished(_, merged: false, _, let seconds) = outcome { made = (key, seconds) }
+        return outcome
+    }
+
+    private func begin(_ batch: CheckpointPolicy.Batch?) {
+        guard let batch else { return }
+        let end = Promise<Void>()
+        last.withLock { $0 = (end, .now + batch.patience) }
+        executor.jobs.start { [self] in
+            if await !give(batch) { results.withLock { $0.refused(batch) } }
+            end.fulfil(())
+        }
+    }
+
+    /// Whether a node keeps all of the batch now.
+    private func give(_ batch: CheckpointPolicy.Batch) async -> Bool {
+        // A result that outlived its writes to a cache mount would keep its step from writing them again.
+        let giver = MountGiver(mounts)
+        await giver.pass(only: usedMounts.withLock(\.self))
+        guard await giver.left == 0 else { return false }
+        return await CopyCall.checkpoint(
+            batch.keys, of: build, bytesMax: batch.bytesMax, from: store, dialer: executor.dialer)
+    }
+}

@@ -1,0 +1,213 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterModel
+internal import Interfaces
+internal import Logging
+internal import Solver
+internal import Synchronization
+internal import Tasks
+internal import Telemetry
+
+/// A step that runs on this node, for everybody who waits for it here or at other nodes.
+///
+/// Whoever joins hears its output from the beginning, and lends it a client that it may ask. It ends by itself, or when
+/// nobody waits for it any more (`StepSubscribers`): the build that began it may end before.
+final class SharedRun: Sendable {
+    /// Somebody who waits.
+    struct Follower: Sendable {
+        var observer: StepRequest.Observer
+        var session: (any StepSession)?
+        /// Tells whether the peer that waits was lost, or its build has moved.
+        var link: RequesterConnection?
+
+        init(observer: StepRequest.Observer, session: (any StepSession)? = nil, link: RequesterConnection? = nil) {
+            self.observer = observer
+            self.session = session
+            self.link = link
+        }
+
+        /// Whoever wants the execution.
+        init(_ execution: StepRequest, _ observer: StepRequest.Observer) {
+            self.init(observer: observer, session: execution.session, link: execution.link)
+        }
+    }
+
+    private struct State {
+        var followers: [(number: Int, follower: Follower)] = []
+        var audience = StepSubscribers()
+        var hasStarted = false
+        /// Bounded by what a step's output may be.
+        var logs: [(stream: Int, bytes: [UInt8])] = []
+        /// The latest word on each thing.
+        var statuses: [(id: String, name: String, current: Int64, total: Int64, done: Bool)] = []
+    }
+
+    private let outcome = Promise<StepRequest.Outcome>()
+    private let state = Mutex(State())
+    /// Stops the step.
+    private let abandon: @Sendable () -> Void
+    /// Has `giveUp` called with the number after a while.
+    private let orphaned: @Sendable (SharedRun, Int) -> Void
+
+    init(abandon: @escaping @Sendable () -> Void, orphaned: @escaping @Sendable (SharedRun, Int) -> Void) {
+        self.abandon = abandon
+        self.orphaned = orphaned
+    }
+
+    /// The clients of all who wait, as one.
+    var session: SharedSession {
+        SharedSession { [weak self] in
+            self?.state.withLock { state in state.followers.compactMap(\.follower.session) } ?? []
+        }
+    }
+
+    /// What the step tells goes to all who wait, under one lock, so that each hears one order.
+    var observer: StepRequest.Observer {
+        StepRequest.Observer(
+            started: { [self] in
+                tell({ state in
+                    state.hasStarted = true
+                    state.audience.begun()
+                }) { $0.started() }
+            },
+            log: { [self] stream, bytes in
+                tell({ $0.logs.append((stream, bytes)) }) { $0.log(stream, bytes) }
+            },
+            progress: { [self] id, name, current, total, done in
+                tell({ state in
+                    state.statuses.removeAll { $0.id == id }
+                    state.statuses.append((id, name, current, total, done))
+                }) { $0.progress(id, name, current, total, done) }
+            })
+    }
+
+    private func tell(_ note: (inout State) -> Void, _ body: (StepRequest.Observer) -> Void) {
+        state.withLock { state in
+            note(&state)
+            for (_, follower) in state.followers { body(follower.observer) }
+        }
+    }
+
+    func end(_ result: Result<StepRequest.Outcome, any Error>) {
+        switch result {
+        case .success(let value): outcome.fulfil(value)
+        case .failure(let error): outcome.fail(error)
+        }
+    }
+
+    /// Waits for the step's outcome; nil when everybody had left it before, and it is being stopped.
+    func follow(_ follower: Follower) async throws -> StepRequest.Outcome? {
+        guard let number = join(follower) else { return nil }
+        return try await outcome(for: number)
+    }
+
+    /// Waits for the outcome as the follower of that number, who leaves with the end of this call.
+    func outcome(for number: Int) async throws -> StepRequest.Outcome {
+        defer { leave(number) }
+        return try await outcome.value
+    }
+
+    /// Adds a follower and shows it everything so far; its number, or nil when the step is being stopped.
+    func join(_ follower: Follower) -> Int? {
+        state.withLock { state in
+            guard let number = state.audience.join() else { return nil }
+            if state.hasStarted { follower.observer.started() }
+            for status in state.statuses {
+                follower.observer.progress(status.id, status.name, status.current, status.total, status.done)
+            }
+            for log in state.logs { follower.observer.log(log.stream, log.bytes) }
+            state.followers.append((number, follower))
+            return number
+        }
+    }
+
+    private func leave(_ number: Int) {
+        carryOut { state in
+            let follower = state.followers.first { $0.number == number }?.follower
+            state.followers.removeAll { $0.number == number }
+            return state.audience.leave(number, isLost: follower?.link?.isLost == true)
+        }
+    }
+
+    /// No build has come back for the run in time; returns whether that stops it.
+    func giveUp(_ vigil: Int) -> Bool {
+        var isStopped = false
+        carryOut { [isOver = outcome.outcome != nil] state in
+            let effect = state.audience.giveUp(vigil)
+            isStopped = effect == .stop && !isOver
+            return effect
+        }
+        return isStopped
+    }
+
+    /// Another node runs the same step by now.
+    func overtaken() { carryOut { $0.audience.overtaken() } }
+
+    /// Waits until the run is over, or the task is cancelled, without a wish for its outcome.
+    func waitUntilEnded() async { _ = try? await outcome.value }
+
+    private func carryOut(_ decide: (inout State) -> StepSubscribers.Effect) {
+        let effect = state.withLock { decide(&$0) }
+        guard outcome.outcome == nil else { return }
+        switch effect {
+        case .goOn: break
+        case .goOnAlone(let vigil): orphaned(self, vigil)
+        case .stop: abandon()
+        }
+    }
+}
+
+/// The steps that run on this node under a claim, by key: there is one run a key.
+final class SharedRuns: Sendable {
+    private let runs = Mutex<[CacheKey: SharedRun]>([:])
+
+    func add(_ run: SharedRun, for key: CacheKey) { runs.withLock { $0[key] = run } }
+
+    func remove(_ run: SharedRun, for key: CacheKey) {
+        runs.withLock { runs in
+            if runs[key] === run { runs[key] = nil }
+        }
+    }
+
+    func run(of key: CacheKey) -> SharedRun? { runs.withLock { $0[key] } }
+}
+
+/// Keeps steps running whose home was lost: their build may come back by another node, and then joins them.
+///
+/// Only steps that have begun are kept, so their slots bound how many there are. What ends meanwhile leaves its record, as
+/// always.
+struct OrphanedRuns: Sendable {
+    /// How long a step goes on for a build that may come back.
+    static let graceTime = Duration.seconds(120)
+
+    let jobs: TaskRegistry
+    let logger: Logger
+    var graceTime = Self.graceTime
+    var list = OrphanList()
+
+    /// Lets the run go on for a while; `vigil` is what `StepSubscribers` calls this wait.
+    func keep(_ run: SharedRun, _ vigil: Int, step: String, of build: String = "") {
+        logger.info(
+            "the home node of a step is gone; the step goes on for a while, as its build may come back",
+            metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
+        list.runs.withLock { $0.append((build, run, vigil)) }
+        jobs.start(for: .current) { [graceTime, logger, list] in
+            defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.vigil == vigil } } }
+            _ = try? await withTimeLimit(graceTime) { await run.waitUntilEnded() }
+            guard run.giveUp(vigil), !Task.isCancelled else { return }
+            logger.warning(
+                "no build has come back for a step whose home is gone; it is stopped, and a later build runs it anew",
+                metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
+        }
+    }
+}
+
+/// The steps that `OrphanedRuns` keeps, by the build that began each.
+package final class OrphanList: Sendable {
+    fileprivate let runs = Mutex<[(build: String, run: SharedRun, vigil: Int)]>([])
+
+    /// Stops the steps of a build unless another build has joined them; returns whether there were any.
+    package func stop(of build: String) -> Bool {
+        runs.withLock { $0.filter { $0.build == build } }.count { $0.run.giveUp($0.vigil) } > 0
+    }
+}

@@ -1,0 +1,98 @@
+package import Interfaces
+internal import Solver
+internal import Synchronization
+
+/// The clients that wait for one piece of work, as one: each is asked in turn until one has what is wanted.
+///
+/// Who came first is asked first. A client that has left is no longer asked, and one that comes while the work goes on is.
+package final class SharedSession: StepSession {
+    private let sessions: @Sendable () async -> [any StepSession]
+    private let agentLost = Mutex(false)
+
+    /// Whether a client has gone while the work used its SSH agent: if the work fails, that may be why.
+    var hasLostAgent: Bool { agentLost.withLock(\.self) }
+
+    /// Asks `sessions` anew before each question, so that it knows who waits then.
+    package init(_ sessions: @escaping @Sendable () async -> [any StepSession]) { self.sessions = sessions }
+
+    package func secret(_ id: String) async throws -> [UInt8]? { try await first { try await $0.secret(id) } }
+
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        try await first { try await $0.credentials(forHost: host) }
+    }
+
+    /// The token of the first client that provides one.
+    package func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await first { try await $0.registryToken(for: request) }
+    }
+
+    package func hasSSHAgent(_ id: String) async throws -> Bool {
+        try await first { try await $0.hasSSHAgent(id) ? true : nil } ?? false
+    }
+
+    package func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
+        do {
+            let agent = try await first { session in
+                try await session.hasSSHAgent(id) ? try await session.connectSSHAgent(id) : nil
+            }
+            guard let agent else {
+                throw VertexFailure("no client that waits for this step has the SSH agent \(id) any more")
+            }
+            return WatchedAgent(agent) { [weak self] in self?.agentLost.withLock { $0 = true } }
+        } catch {
+            agentLost.withLock { $0 = true }
+            throw error
+        }
+    }
+
+    /// The first answer that is one; the first failure when no client gives any.
+    private func first<Answer: Sendable>(
+        _ ask: (any StepSession) async throws -> Answer?
+    ) async throws -> Answer? {
+        var failure: (any Error)?
+        var asked: Set<ObjectIdentifier> = []
+        // Who came while others were asked has a turn too.
+        while let session = await sessions().first(where: { !asked.contains(ObjectIdentifier($0)) }) {
+            asked.insert(ObjectIdentifier(session))
+            do {
+                if let answer = try await ask(session) { return answer }
+            } catch {
+                try Task.checkCancellation()
+                failure = failure ?? error
+            }
+        }
+        if let failure { throw failure }
+        guard !asked.isEmpty else { throw VertexFailure("the clients that waited for this step have gone") }
+        return nil
+    }
+}
+
+/// A connection to a client's SSH agent that tells when the client goes before the step has done with it.
+final class WatchedAgent: ByteDuplex {
+    private let agent: any ByteDuplex
+    private let isClosed = Mutex(false)
+    private let lost: @Sendable () -> Void
+
+    init(_ agent: any ByteDuplex, lost: @escaping @Sendable () -> Void) {
+        self.agent = agent
+        self.lost = lost
+    }
+
+    func read() async throws -> [UInt8]? { try await watching { try await agent.read() } }
+    func write(_ bytes: [UInt8]) async throws { try await watching { try await agent.write(bytes) } }
+    func finishWriting() async { await agent.finishWriting() }
+
+    func close() {
+        isClosed.withLock { $0 = true }
+        agent.close()
+    }
+
+    private func watching<Value>(_ body: () async throws -> Value) async throws -> Value {
+        do {
+            return try await body()
+        } catch {
+            if !Task.isCancelled, !isClosed.withLock(\.self) { lost() }
+            throw error
+        }
+    }
+}

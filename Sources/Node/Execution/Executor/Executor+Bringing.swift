@@ -1,0 +1,94 @@
+package import CacheMap
+package import ClusterCache
+internal import ClusterModel
+package import Interfaces
+package import Solver
+
+/// Results that caches outside the cluster have.
+extension Executor {
+    /// A loaded result, and whether other nodes can have it from here.
+    package struct Loaded: Sendable {
+        package var record: FoundRecord
+        package var isRecorded: Bool
+
+        package init(_ record: FoundRecord, isRecorded: Bool) {
+            self.record = record
+            self.isRecorded = isRecorded
+        }
+    }
+
+    private static let downloadSecondsMax = 3600.0
+    /// Beyond the expected time of a download, the longest wait for a node that has the claim.
+    private static let claimPatience = Duration.seconds(5)
+
+    /// Brings the result of a step from outside the cluster, under the claim of its key; nil when nobody gives it.
+    ///
+    /// One node may run a step that another one loads. With the claim the first result is that of all: what is made of it
+    /// has one key, and runs once. But a result that is here in seconds does not wait for a run of minutes: `seconds` is what
+    /// the download is expected to take. A record of the cluster is taken instead if it passes `accepts`.
+    package func bring(
+        _ key: CacheKey, expected seconds: Double, _ progress: @escaping OperationContext.Progress,
+        accepts: RecordIndex.Filter, _ load: @Sendable () async -> Loaded?
+    ) async throws -> FoundRecord? {
+        let patience = Self.claimPatience + .seconds(min(max(0, seconds), Self.downloadSecondsMax))
+        func accepted(_ record: FoundRecord?) async -> FoundRecord? {
+            guard let record, await accepts(record) else { return nil }
+            return record
+        }
+        var course = ExecutionState()
+        var effect = course.handle(.begun)
+        while true {
+            switch effect {
+            case .look: effect = course.handle(.looked(await accepted(records.local(key))))
+            case .claim(let rejected):
+                let reason = "waiting for another node, which runs this step or loads its result"
+                let answer = try await WaitNotice.during(reason, progress) { _ in
+                    await acquire(key, rejecting: rejected, for: patience)
+                }
+                try Task.checkCancellation()
+                guard let answer else { return await load()?.record }
+                switch answer {
+                case .granted(let claim):
+                    // Between the look-up of the coordinator and this grant it may have come here.
+                    return await bring(await accepted(records.local(key)), under: claim, load)
+                case .outcome(let outcome): effect = course.handle(.outcome(outcome))
+                }
+            case .confirm(let holder):
+                effect = course.handle(.confirmed(await accepted(await confirm(key, at: holder))))
+            case .take(let record): return record
+            // The step may have failed elsewhere: a result is a result.
+            case .fail, .runUnclaimed: return await load()?.record
+            }
+        }
+    }
+
+    /// Waits for the right to a key, or for what somebody else makes of it, and gives up after a while.
+    private func acquire(
+        _ key: CacheKey, rejecting rejected: PeerID?, for patience: Duration
+    ) async -> ClaimAnswer? {
+        await withTaskGroup(of: ClaimAnswer?.self) { [claims] group in
+            group.addTask { try? await claims.acquire(key, rejecting: rejected) }
+            group.addTask {
+                try? await Task.sleep(for: patience)
+                return nil
+            }
+            let first = await group.next() ?? nil
+            group.cancelAll()
+            if let first { return first }
+            // A grant of the last moment counts: nobody else would give it back.
+            return await group.next() ?? nil
+        }
+    }
+
+    private func bring(
+        _ known: FoundRecord?, under claim: Claim, _ load: @Sendable () async -> Loaded?
+    ) async -> FoundRecord? {
+        let loaded: Loaded? = if let known { Loaded(known, isRecorded: true) } else { await load() }
+        if let loaded, loaded.isRecorded {
+            await claim.finish(.record(loaded.record))
+        } else {
+            await claim.release()
+        }
+        return loaded?.record
+    }
+}

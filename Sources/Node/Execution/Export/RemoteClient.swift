@@ -1,0 +1,183 @@
+internal import Cluster
+internal import ClusterModel
+internal import Foundation
+internal import Interfaces
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+
+/// The client of a build as seen from a node that exports the build's result for its home node.
+///
+/// Files and directories go by way of the home node, which keeps nothing of them. The client's own directories and
+/// content stores are not for other nodes.
+final class RemoteClient: ClientSession {
+    let id: String
+    let sharedKey = ""
+    private let services: RemoteSession
+    private let home: PeerID
+    private let dialer: any PeerDialer
+    private let trees: any TreeSender
+
+    init(build: BuildID, home: PeerID, dialer: any PeerDialer, trees: any TreeSender) {
+        id = build
+        services = RemoteSession(asker: build, home: home, dialer: dialer)
+        self.home = home
+        self.dialer = dialer
+        self.trees = trees
+    }
+
+    // MARK: Outputs
+
+    func sendFile(
+        exporter index: Int, metadata: [String: String],
+        _ write: @escaping @Sendable (any ByteSink) async throws -> Void
+    ) async throws {
+        try await output(.fileOutput(UInt32(clamping: index)), metadata) { output in
+            try await withThrowingTaskGroup(of: Bool.self) { group in
+                group.addTask {
+                    try await write(output)
+                    await output.finishWriting()
+                    return false
+                }
+                // A client that has the file already says so before all of it was sent.
+                group.addTask {
+                    try await output.waitForReply()
+                    return true
+                }
+                while try await group.next() == false {}
+                group.cancelAll()
+            }
+        }
+    }
+
+    func sendDirectory(
+        exporter index: Int, _ directory: SentDirectory, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws {
+        let trees = trees
+        try await output(.directoryOutput(UInt32(clamping: index)), [:]) { output in
+            do {
+                try await trees.send(directory, to: output, progress: progress)
+                await output.finishWriting()
+            } catch {
+                // The home node's word on it says more than a broken stream.
+                try output.reply.outcome?.get()
+                throw error
+            }
+            try await output.waitForReply()
+        }
+    }
+
+    private func output(
+        _ ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask, _ metadata: [String: String],
+        _ body: @escaping @Sendable (RemoteOutput) async throws -> Void
+    ) async throws {
+        let stream = try await dialer.open(.session, to: home)
+        try await withTaskCancellationHandler {
+            defer { stream.reset() }
+            try await stream.send(
+                Peerbuild_Peer_V1_SessionRequest.with {
+                    $0.build = id
+                    $0.ask = ask
+                    $0.metadata = metadata
+                })
+            let isDirectory = if case .directoryOutput = ask { true } else { false }
+            try await body(RemoteOutput(stream, isDirectory: isDirectory))
+        } onCancel: {
+            stream.reset()
+        }
+    }
+
+    // MARK: What steps ask too
+
+    func secret(_ id: String) async throws -> [UInt8]? { try await services.secret(id) }
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        try await services.credentials(forHost: host)
+    }
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        try await services.registryToken(for: request)
+    }
+    func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { try await services.connectSSHAgent(id) }
+    func hasSSHAgent(_ id: String) async throws -> Bool { try await services.hasSSHAgent(id) }
+
+    // MARK: What only the home node has
+
+    private struct AtHomeOnly: ClientFault, CustomStringConvertible {
+        var description: String { "only the home node of a build can read its client's files" }
+    }
+
+    func serves(_ method: String) -> Bool { false }
+
+    func receiveDirectory(
+        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws -> DirectoryChanges { throw AtHomeOnly() }
+
+    func relayDirectory(
+        exporter index: Int, metadata: [String: String], from sender: any ByteDuplex
+    ) async throws { throw AtHomeOnly() }
+
+    func openUpload(path: String, _ body: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        throw AtHomeOnly()
+    }
+
+    func contentStore(_ store: String) -> any SessionContentStore { NoStore() }
+    func waitUntilClosed() async {}
+
+    private struct NoStore: SessionContentStore {
+        func size(of digest: Digest) async throws -> Int64? { throw AtHomeOnly() }
+
+        func read(
+            _ digest: Digest, from offset: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
+        ) async throws { throw AtHomeOnly() }
+
+        func write(
+            _ digest: Digest, size: Int64, name: String,
+            _ body: @escaping @Sendable (any ByteSink) async throws -> Void
+        ) async throws { throw AtHomeOnly() }
+    }
+}
+
+/// The exporting node's end of an output: what is written goes to the client, what the client says comes back.
+final class RemoteOutput: ByteDuplex, ByteSink {
+    /// What came of it, once the home node has said so.
+    let reply = Promise<Void>()
+    private let stream: any PeerStream
+
+    /// Packets are sent whole and marked, as the one that ends a list is empty; bytes of a file are not.
+    private let isDirectory: Bool
+
+    init(_ stream: any PeerStream, isDirectory: Bool) {
+        self.stream = stream
+        self.isDirectory = isDirectory
+    }
+
+    /// The client's next packet; nil once the home node has replied.
+    func read() async throws -> [UInt8]? {
+        guard let message = try await stream.receive() else { throw PeerCallError.ended }
+        if message.first == OutputMark.packet { return Array(message.dropFirst()) }
+        let answer = try Peerbuild_Peer_V1_SessionReply(serializedBytes: Array(message.dropFirst()))
+        if answer.error.isEmpty { reply.fulfil(()) } else { reply.fail(VertexFailure(answer.error)) }
+        return nil
+    }
+
+    func write(_ bytes: [UInt8]) async throws {
+        guard isDirectory else { return try await StreamDuplex(stream).write(bytes) }
+        try await stream.send([OutputMark.packet] + bytes)
+    }
+
+    func finishWriting() async { await stream.finish() }
+    func close() { stream.reset() }
+
+    /// Returns when the client has taken all.
+    func waitForReply() async throws {
+        while reply.outcome == nil, try await read() != nil {}
+        try reply.outcome?.get()
+    }
+}
+
+/// The first byte of each message that a home node sends back on the stream of an output.
+package enum OutputMark {
+    /// A packet of the client.
+    package static let packet: UInt8 = 0
+    /// A `SessionReply`: the client has taken all, or will not.
+    package static let reply: UInt8 = 1
+}

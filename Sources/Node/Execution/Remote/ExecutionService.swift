@@ -1,0 +1,247 @@
+internal import CacheMap
+package import Cluster
+internal import ClusterCache
+package import ClusterModel
+internal import Foundation
+package import Interfaces
+internal import LLB
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Telemetry
+
+/// Runs vertices for other nodes: the serving side of "execute".
+package struct ExecutionService: Sendable {
+    private static let inputsMax = 4_096
+    /// More than a home has reason to name; it turns down a node beyond them itself.
+    private static let shunnedMax = 256
+    /// Trees that may come early for one step.
+    static let prefetchMax = 64
+
+    package let executor: Executor
+    let dialer: any PeerDialer
+    /// The clients of this node's own builds that are behind an asker; nil when they have gone.
+    let clients: @Sendable (_ asker: String) async -> (any StepSession)?
+
+    package init(
+        executor: Executor, dialer: any PeerDialer,
+        clients: @escaping @Sendable (_ asker: String) async -> (any StepSession)?
+    ) {
+        self.executor = executor
+        self.dialer = dialer
+        self.clients = clients
+    }
+
+    /// Runs the vertex that a peer sends, or lets the peer join the run of its key here, until the stream ends.
+    package func serve(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
+        // Homes of earlier versions name the build only as the group.
+        let build = request.reference.isEmpty ? request.group : request.reference
+        try await BuildScope.joining(build, traceparent: request.traceparent) { try await serve(request, on: stream) }
+    }
+
+    private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
+        let session = await session(for: request)
+        let link = RequesterConnection()
+        // Without an operation it asks to join the run of the key.
+        guard request.operation.isEmpty else {
+            var execution = try Self.execution(request, session)
+            execution.link = link
+            (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
+            execution.lineage = try PeerMessage.lineage(request.lineage)
+            execution.reads = try PeerMessage.lineage(request.reads)
+            execution.constraints = try PeerMessage.constraints(request.constraints)
+            execution.resetMounts = Set(request.resetMounts)
+            if request.movable {
+                execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
+            }
+            execution.buildPriority = BuildPriority(code: request.priority)
+            if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
+            if !request.keyInBuild.isEmpty {
+                execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
+            }
+            do {
+                return try await serve(stream, StepEventQueue(), link) { [execution] in
+                    try await executor.executeInSpan(execution, $0)
+                }
+            } catch is Evictions.Evicted where request.movable {
+                try await stream.send(Self.event(.givenBack(for: dialer.selfID)))
+                return await stream.finish()
+            }
+        }
+        guard let run = executor.runs.run(of: CacheKey(try PeerMessage.digest(request.key))) else {
+            try await stream.send(Peerbuild_Peer_V1_ExecuteEvent.with { $0.busy = true })
+            return await stream.finish()
+        }
+        let events = StepEventQueue()
+        events.add(.with { $0.busy = false })
+        try await serve(stream, events, link) { observer in
+            let follower = SharedRun.Follower(observer: observer, session: session, link: link)
+            guard let outcome = try await run.follow(follower) else { throw PeerCallError.ended }
+            return outcome
+        }
+    }
+
+    private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async -> (any StepSession)? {
+        guard request.hasSession_p else { return nil }
+        let (asker, home) = (request.build, PeerID(rawValue: request.home))
+        guard home == dialer.selfID else { return RemoteSession(asker: asker, home: home, dialer: dialer) }
+        // A peer that waits for a run of this node may do so for one of this node's own builds.
+        return await clients(asker)
+    }
+
+    /// Sends what a run shows, then its outcome.
+    private func serve(
+        _ stream: any PeerStream, _ events: StepEventQueue, _ link: RequesterConnection,
+        _ run: @escaping @Sendable (StepRequest.Observer) async throws -> StepRequest.Outcome
+    ) async throws {
+        try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExecuteEvent?.self) { group in
+            group.addTask {
+                defer { events.finish() }
+                let outcome = try await run(events.observer)
+                // Until the home node, which hears of it only now, renews this.
+                executor.records.retain(outcome.trees.flatMap(\.layers).map(\.id), for: BuildScope.current?.build ?? "")
+                return Self.event(outcome)
+            }
+            group.addTask {
+                try await link.watching { try await events.send(to: stream) }
+                return nil
+            }
+            group.addTask {
+                // An end or a reset means that nobody wants the result; a message, that the build moves.
+                if try await link.watching({ try await stream.receive() }) != nil { link.lose() }
+                throw CancellationError()
+            }
+            group.addTask { throw try await executor.evictions.next() }
+            var last: Peerbuild_Peer_V1_ExecuteEvent?
+            var ended = 0
+            while ended < 2, let value = try await group.next() {
+                ended += 1
+                last = value ?? last
+            }
+            if let last { try await stream.send(last) }
+            await stream.finish()
+            group.cancelAll()
+        }
+    }
+
+    private static func execution(
+        _ request: Peerbuild_Peer_V1_ExecuteRequest, _ session: (any StepSession)?
+    ) throws -> StepRequest {
+        guard request.inputs.count <= inputsMax else { throw PeerCallError.malformed("\(request.inputs.count) inputs") }
+        let operation = try Pb_Op(serializedBytes: request.operation)
+        try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
+        return StepRequest(
+            asker: request.build, build: request.group, home: PeerID(rawValue: request.home),
+            operation: operation,
+            resources: request.resources.isEmpty ? nil : try Pb_LinuxResources(serializedBytes: request.resources),
+            name: request.name, key: CacheKey(try PeerMessage.digest(request.key)),
+            aliases: try request.aliases.map { CacheKey(try PeerMessage.digest($0)) },
+            inputs: try request.inputs.map(PeerMessage.input), entitlements: Set(request.entitlements),
+            session: session,
+            ignoresCache: request.ignoresCache, priority: .peer,
+            prefetch: try request.prefetch.prefix(prefetchMax).map(PeerMessage.prefetch),
+            isDebuggable: request.debuggable)
+    }
+
+    private static func event(_ outcome: StepRequest.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
+        .with {
+            switch outcome {
+            case .finished(let record, let merged, let moved, let seconds):
+                $0.finished.record = PeerMessage.record(record)
+                $0.finished.merged = merged
+                PeerMessage.set(moved, in: &$0.finished)
+                $0.finished.seconds = seconds
+            case .failed(let failure): $0.failed = PeerMessage.failure(failure)
+            case .inputLost(let index): $0.inputLost = UInt32(index)
+            case .givenBack(let node): $0.givenBackFor = node.rawValue
+            case .rejected(let capabilities): $0.rejected = capabilities.rawValue
+            }
+        }
+    }
+}
+
+/// Ends the steps that a draining node runs for other homes, which place them anew.
+package final class Evictions: Sendable {
+    /// The node has ended the step; that is no fault of either.
+    struct Evicted: Error {}
+
+    private let coming = Mutex(Promise<Evicted>())
+
+    /// Ends the steps that are here now.
+    package func evict() { coming.withLock { exchange(&$0, with: Promise()) }.fulfil(Evicted()) }
+
+    /// Waits for the next eviction; throws `CancellationError`.
+    func next() async throws -> Evicted { try await coming.withLock { $0 }.value }
+}
+
+/// What a step tells its home node, while that reads more slowly.
+///
+/// Output that waits is joined and progress that waits is replaced, so that nothing is left out, least of all the end, and
+/// what waits is bounded by the output that a step may have.
+final class StepEventQueue: Sendable {
+    typealias Event = Peerbuild_Peer_V1_ExecuteEvent
+
+    /// Output in one message.
+    private static let logBytesMax = 256 << 10
+
+    private let waiting = Mutex<[Event]>([])
+    private let signals: AsyncStream<Void>
+    private let signal: AsyncStream<Void>.Continuation
+
+    init() { (signals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1)) }
+
+    var observer: StepRequest.Observer {
+        StepRequest.Observer(
+            started: { [self] in add(.with { $0.started = true }) },
+            log: { [self] stream, bytes in
+                add(
+                    .with {
+                        $0.log.stream = Int32(stream)
+                        $0.log.bytes = Data(bytes)
+                    })
+            },
+            progress: { [self] id, name, current, total, done in
+                add(
+                    .with {
+                        $0.progress.id = id
+                        $0.progress.name = name
+                        $0.progress.current = current
+                        $0.progress.total = total
+                        $0.progress.done = done
+                    })
+            })
+    }
+
+    func add(_ event: Event) {
+        waiting.withLock { waiting in
+            guard let last = waiting.last else { return waiting.append(event) }
+            switch (last.event, event.event) {
+            case (.log(let before), .log(let log))
+            where before.stream == log.stream && before.bytes.count + log.bytes.count <= Self.logBytesMax:
+                waiting[waiting.count - 1].log.bytes.append(log.bytes)
+            case (.progress(let before), .progress(let progress)) where before.id == progress.id:
+                waiting[waiting.count - 1] = event
+            default: waiting.append(event)
+            }
+        }
+        signal.yield()
+    }
+
+    func finish() { signal.finish() }
+
+    /// Sends what is added until `finish`.
+    func send(to stream: any PeerStream) async throws {
+        for await _ in signals { try await sendWaiting(to: stream) }
+        try await sendWaiting(to: stream)
+    }
+
+    private func sendWaiting(to stream: any PeerStream) async throws {
+        let events = waiting.withLock { waiting in
+            defer { waiting = [] }
+            return waiting
+        }
+        for event in events { try await stream.send(event) }
+    }
+}

@@ -1,0 +1,171 @@
+internal import CacheMap
+internal import Cluster
+package import ClusterModel
+internal import Foundation
+internal import LLB
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+internal import Telemetry
+
+/// Runs a vertex on a peer: the asking side of "execute".
+package struct RemoteExecution: Sendable {
+    /// How long a peer has to read that the build moves; then the step ends with its stream.
+    private static let farewellLimit = Duration.seconds(5)
+
+    let dialer: any PeerDialer
+    let parting: DetachableStreams
+    let jobs: TaskRegistry
+
+    /// Throws when the peer or the link to it is lost; then the vertex may run elsewhere.
+    package func execute(
+        _ execution: StepRequest, on peer: PeerID, _ observer: StepRequest.Observer
+    ) async throws -> StepRequest.Outcome {
+        guard let outcome = try await run(try request(execution), on: peer, execution.link, observer) else {
+            throw PeerCallError.malformed("an answer of an unknown kind")
+        }
+        return outcome
+    }
+
+    /// Shows what the peer's run of the same key shows, until it ends, and lends it the client of this execution.
+    ///
+    /// False when the peer does not run the key. `joined` is called with each word of the run.
+    func join(
+        _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer, joined: @escaping @Sendable () -> Void
+    ) async throws -> Bool {
+        let request = Peerbuild_Peer_V1_ExecuteRequest.with {
+            $0.build = execution.asker
+            $0.home = execution.home.rawValue
+            $0.key = Data(execution.key.digest.bytes)
+            $0.hasSession_p = execution.session != nil
+        }
+        return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
+    }
+
+    /// Nil when the peer has no room, or nothing to join.
+    private func run(
+        _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
+        _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
+    ) async throws -> StepRequest.Outcome? {
+        var request = request
+        (request.traceparent, request.reference) = (BuildScope.traceparent, BuildScope.current?.build ?? "")
+        let stream = try await dialer.open(.execute, to: peer)
+        return try await withTaskCancellationHandler {
+            defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }
+            try await stream.send(request)
+            while true {
+                let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
+                if message.event != .busy(true) { joined() }
+                switch message.event {
+                case .busy(true): return nil
+                case .busy(false): continue
+                case .started: observer.started()
+                case .log(let log): observer.log(Int(log.stream), [UInt8](log.bytes))
+                case .progress(let progress):
+                    observer.progress(progress.id, progress.name, progress.current, progress.total, progress.done)
+                case .finished(let finished):
+                    return .finished(
+                        try PeerMessage.record(finished.record), merged: finished.merged,
+                        moved: PeerMessage.moved(finished), seconds: finished.seconds)
+                case .failed(let failure): return .failed(PeerMessage.failure(failure))
+                case .inputLost(let index): return .inputLost(Int(index))
+                case .givenBackFor(let node): return .givenBack(for: PeerID(rawValue: node))
+                case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
+                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                }
+            }
+        } onCancel: {
+            if link?.isLost != true { parting.end(stream) }
+        }
+    }
+
+    /// Ends a stream so that its step goes on for a while, as if the link had broken.
+    private func leaveRunning(_ stream: any PeerStream) {
+        jobs.start {
+            _ = try? await withTimeLimit(Self.farewellLimit) {
+                try await stream.send([1])
+                await stream.finish()
+                // A reset could overtake the message.
+                while try await stream.receive() != nil {}
+            }
+            parting.end(stream)
+        }
+    }
+
+    private func request(_ execution: StepRequest) throws -> Peerbuild_Peer_V1_ExecuteRequest {
+        try .with {
+            $0.build = execution.asker
+            $0.group = execution.build
+            $0.home = execution.home.rawValue
+            $0.operation = try execution.operation.serializedBytes()
+            $0.name = execution.name
+            $0.key = Data(execution.key.digest.bytes)
+            $0.aliases = execution.aliases.map { Data($0.digest.bytes) }
+            $0.inputs = execution.inputs.map(PeerMessage.input)
+            $0.entitlements = execution.entitlements.sorted()
+            if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
+            $0.ignoresCache = execution.ignoresCache
+            ($0.refreshes, $0.generation) = (execution.refreshes, execution.generation)
+            ($0.lineage, $0.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
+            if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
+            $0.priority = Int32(execution.buildPriority.rawValue)
+            if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }
+            $0.debuggable = execution.leftovers != nil
+            $0.resetMounts = execution.resetMounts.sorted()
+            $0.movable = execution.shunned != nil
+            $0.shunned = execution.shunned?.map(\.rawValue) ?? []
+            $0.constraints = PeerMessage.constraints(execution.constraints)
+            $0.hasSession_p = execution.session != nil
+            $0.prefetch = execution.prefetch.prefix(ExecutionService.prefetchMax).map(PeerMessage.prefetch)
+        }
+    }
+}
+
+/// Ends the streams on which other nodes run steps for this one; when this node stops, it leaves them to break with its
+/// links.
+///
+/// So the steps go on there for a while, as they do when a home dies: the builds may come back by another node.
+package final class DetachableStreams: Sendable {
+    /// Nil while the node goes on.
+    private let left = Mutex<[any PeerStream]?>(nil)
+
+    /// The node begins to stop.
+    package func begin() { left.withLock { $0 = $0 ?? [] } }
+
+    /// Lets go of a stream whose step this node no longer waits for.
+    func end(_ stream: any PeerStream) {
+        let isLeft = left.withLock { left in
+            // Whoever lets go of the last reference ends the stream.
+            left?.append(stream)
+            return left != nil
+        }
+        if !isLeft { stream.reset() }
+    }
+}
+
+/// Whether a peer was lost that asked for a run: the link to it broke before it said that it wants the run no more.
+///
+/// A build that moves to another home counts as lost too.
+package final class RequesterConnection: Sendable {
+    private let lost = Atomic(false)
+
+    package var isLost: Bool { lost.load(ordering: .acquiring) }
+
+    /// Begins with an asker that is there.
+    package init() {}
+
+    /// The asker is about to leave, and its build may come back by another node.
+    package func lose() { lost.store(true, ordering: .releasing) }
+
+    /// Does something on the peer's stream, and notes when the loss of the link ends it.
+    func watching<Value>(_ body: () async throws -> Value) async throws -> Value {
+        do {
+            return try await body()
+        } catch {
+            if (error as? any PeerStreamFailure)?.isLinkLost == true { lose() }
+            throw error
+        }
+    }
+}
