@@ -9,6 +9,7 @@ import Testing
 
 @testable import ClusterCache
 @testable import Coordinator
+@testable import ImageSource
 @testable import Daemon
 @testable import Images
 

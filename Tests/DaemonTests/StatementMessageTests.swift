@@ -1,6 +1,6 @@
 import Cluster
 import Foundation
-import Images
+import Exporters
 import Interfaces
 import OCI
 import SwiftProtobuf

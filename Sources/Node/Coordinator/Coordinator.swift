@@ -3,7 +3,7 @@ package import ClusterCache
 internal import ClusterModel
 internal import ContentStore
 package import Execution
-package import Images
+package import ImageSource
 package import Interfaces
 package import Logging
 package import OCI

@@ -1,7 +1,7 @@
 internal import Cluster
 package import ClusterModel
 internal import ContentStore
-internal import Images
+internal import ImageSource
 internal import Interfaces
 internal import Logging
 internal import OCI

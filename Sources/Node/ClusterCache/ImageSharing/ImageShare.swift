@@ -2,7 +2,7 @@ package import Cluster
 internal import ClusterModel
 package import ContentStore
 internal import Gossip
-package import Images
+package import ImageSource
 package import Logging
 package import OCI
 package import Registry

@@ -1,6 +1,7 @@
 package import CacheMap
-internal import ClusterModel
 internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
 internal import Interfaces
 internal import Solver
 

@@ -1,7 +1,8 @@
+internal import Cluster
+internal import ClusterCache
+internal import Interfaces
 internal import LLB
 internal import Logging
-internal import Cluster
-internal import Interfaces
 internal import Solver
 internal import Synchronization
 internal import Telemetry

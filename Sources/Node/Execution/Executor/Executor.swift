@@ -5,7 +5,7 @@ package import ClusterCache
 internal import ClusterModel
 internal import Foundation
 internal import GitSource
-package import Images
+package import ImageSource
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -21,7 +21,7 @@ package import Worker
 package struct Executor: Sendable {
     package let steps: ContainerExecutor
     let files: FileOperations
-    package let images: ImageSource
+    package let images: RegistryImageSource
     let repositories: GitSource
     let records: RecordIndex
     let claims: Claims

@@ -1,7 +1,7 @@
 internal import Cluster
 internal import ClusterCache
 package import ClusterModel
-internal import Images
+internal import Exporters
 package import Interfaces
 package import OCI
 internal import RemoteCache

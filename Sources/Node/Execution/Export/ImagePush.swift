@@ -1,7 +1,8 @@
 internal import Cluster
 package import ClusterCache
 internal import ClusterModel
-package import Images
+package import Exporters
+package import ImageSource
 package import Interfaces
 package import OCI
 package import Registry
@@ -52,7 +53,7 @@ package struct ImagePush: Sendable {
         /// Which of the client's exporters it is.
         package var index = 0
         /// The node that has the client, if it is not this one.
-        var home: PeerID?
+        var coordinator: PeerID?
 
         package init(
             build: BuildID, items: [Item], attributes: [String: String], metadata: [String: [UInt8]],
