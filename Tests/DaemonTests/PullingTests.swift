@@ -34,7 +34,7 @@ struct PullingTests {
         return LayerFetcher(
             snapshots: node.parts.snapshots, blobs: node.parts.blobs, dialer: dialer, counters: RuntimeCounters(),
             leases: LeaseRenewal(dialer: dialer, period: period, logger: logger),
-            integrity: node.executing.integrity, logger: logger)
+            integrity: node.executing.integrity, disk: node.executing.disk, logger: logger)
     }
 
     private func collect(_ layers: [Digest], at node: Node) async throws {
@@ -138,7 +138,7 @@ struct PullingTests {
                 claims: known.claims, fetcher: fetcher,
                 prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
                 capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
-                logger: known.logger)
+                logger: known.logger, disk: known.disk)
             let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)
