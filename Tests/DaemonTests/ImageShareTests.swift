@@ -11,7 +11,7 @@ import Testing
 @testable import Coordinator
 @testable import ImageSource
 @testable import Daemon
-@testable import Images
+@testable import ImageSource
 
 @Suite(.serialized) struct `An image that all nodes want at once` {
     private static let layers = 5

@@ -1,6 +1,5 @@
 internal import ContentStore
 internal import Cluster
-internal import Images
 internal import Interfaces
 internal import OCI
 internal import Registry
