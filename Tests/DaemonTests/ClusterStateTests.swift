@@ -13,6 +13,7 @@ import Synchronization
 import Testing
 
 @testable import Cluster
+@testable import ClusterCache
 @testable import Daemon
 
 extension ClusterShell {

@@ -25,7 +25,7 @@ struct GarbageCollectorTests {
             things = Mutex(
                 inUse.enumerated().map { index, isInUse in
                     var usage = CacheUsage(
-                        id: "\(index)", kind: "regular", size: 300 * DiskKeeperTests.megabyte, created: 0)
+                        id: "\(index)", kind: "regular", size: 300 * GarbageCollectorTests.megabyte, created: 0)
                     usage.lastUsed = Int64(index)
                     usage.isInUse = isInUse
                     return usage
@@ -33,14 +33,14 @@ struct GarbageCollectorTests {
         }
 
         var names: [String] { things.withLock { $0.map(\.id) } }
-        var free: Int64 { things.withLock { 1_000 * DiskKeeperTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
+        var free: Int64 { things.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
 
         func keeper(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
             var limits = DiskLimits()
             limits.collects = false
             let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
             let keeper = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
-                (self.free, 1_000 * DiskKeeperTests.megabyte)
+                (self.free, 1_000 * GarbageCollectorTests.megabyte)
             }
             await keeper.start(
                 GarbageCollector.Account(
@@ -48,7 +48,7 @@ struct GarbageCollectorTests {
                         self.reports.withLock { $0 += 1 }
                         return DiskUsageReport(
                             records: self.things.withLock(\.self), freeBytes: self.free,
-                            diskBytes: 1_000 * DiskKeeperTests.megabyte)
+                            diskBytes: 1_000 * GarbageCollectorTests.megabyte)
                     },
                     promised: { Set($0.map(\.id)) },
                     remove: { gone, _, _ in

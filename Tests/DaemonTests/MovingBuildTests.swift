@@ -11,6 +11,7 @@ import Testing
 @testable import Cluster
 @testable import Coordinator
 @testable import Daemon
+@testable import Execution
 
 /// Builds that keep their reference from home to home.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -9,6 +9,7 @@ import Solver
 import Testing
 
 @testable import Daemon
+@testable import Execution
 
 /// Nodes that cannot run steps: whose fault it is, and what becomes of the steps.
 @Suite(.serialized, .timeLimit(.minutes(2)))

@@ -1,10 +1,12 @@
 import Cluster
-import Foundation
 import Exporters
+import Foundation
 import Interfaces
 import OCI
 import SwiftProtobuf
 import Testing
+
+@testable import Execution
 
 /// Statements on their way to the node that exports them.
 struct StatementMessageTests {

@@ -1,6 +1,7 @@
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import Interfaces
 internal import LLB
 internal import Worker

@@ -2,6 +2,9 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
+internal import Execution
+internal import Exporters
+internal import ImageSource
 internal import Interfaces
 internal import LLB
 internal import OCI

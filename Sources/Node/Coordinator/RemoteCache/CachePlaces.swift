@@ -1,5 +1,6 @@
-internal import ContentStore
 internal import Cluster
+internal import ContentStore
+internal import Execution
 internal import Interfaces
 internal import OCI
 internal import Registry

@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import CacheMiss
+internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
 internal import Interfaces

@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Gossip
 internal import Interfaces

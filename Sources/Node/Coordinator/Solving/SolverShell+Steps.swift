@@ -1,6 +1,8 @@
 internal import CacheMap
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import Interfaces
 internal import LLB
 internal import Logging

@@ -1,3 +1,4 @@
+internal import ClusterCache
 internal import LLB
 internal import OCI
 internal import Solver
