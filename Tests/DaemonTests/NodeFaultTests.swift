@@ -1,15 +1,15 @@
 import ClusterModel
+import Coordinator
 import Foundation
 import Glibc
-import Coordinator
-import LLB
 import Interfaces
+import LLB
 import Snapshots
 import Solver
 import Testing
 
-@testable import Execution
 @testable import Daemon
+@testable import Execution
 
 /// Nodes that cannot run steps: whose fault it is, and what becomes of the steps.
 @Suite(.serialized, .timeLimit(.minutes(2)))

@@ -2,10 +2,10 @@ import CacheMap
 import ClusterModel
 import Foundation
 import Gossip
+import Interfaces
 import LLB
 import Logging
 import OCI
-import Interfaces
 import Snapshots
 import Solver
 import SwiftProtobuf
@@ -13,10 +13,11 @@ import Synchronization
 internal import Tasks
 import Testing
 
-@testable import Execution
+@testable import Cluster
+@testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
-@testable import Cluster
+@testable import Execution
 
 /// What a node that pulls, or waits to, does for the layers that it has not come to.
 @Suite(.serialized, .timeLimit(.minutes(3)))
@@ -33,7 +34,7 @@ struct PullingTests {
         return LayerFetcher(
             snapshots: node.parts.snapshots, blobs: node.parts.blobs, dialer: dialer, counters: RuntimeCounters(),
             leases: LeaseRenewal(dialer: dialer, period: period, logger: logger),
-            integrity: node.executing.integrity, logger: logger)
+            integrity: node.executing.integrity, disk: node.executing.disk, logger: logger)
     }
 
     private func collect(_ layers: [Digest], at node: Node) async throws {
@@ -137,7 +138,7 @@ struct PullingTests {
                 claims: known.claims, fetcher: fetcher,
                 prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
                 capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
-                logger: known.logger)
+                logger: known.logger, disk: known.disk)
             let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)

@@ -1,8 +1,8 @@
-import Foundation
-import Exporters
-import OCI
 import Cluster
+import Exporters
+import Foundation
 import Interfaces
+import OCI
 import SwiftProtobuf
 import Testing
 

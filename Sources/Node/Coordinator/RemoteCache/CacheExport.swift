@@ -1,11 +1,14 @@
-internal import RemoteCache
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
-internal import Execution
 internal import ContentStore
+internal import Execution
+internal import Exporters
+internal import ImageSource
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Cluster
-internal import Interfaces
+internal import RemoteCache
 internal import Snapshots
 internal import Solver
 

@@ -1,11 +1,12 @@
-internal import RemoteCache
 internal import CacheMap
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import ImageSource
-internal import OCI
-internal import Cluster
 internal import Interfaces
+internal import OCI
+internal import RemoteCache
 internal import Solver
 internal import Synchronization
 

@@ -1,10 +1,10 @@
-internal import RemoteCache
-internal import Execution
-internal import ContentStore
-internal import OCI
 internal import Cluster
+internal import ContentStore
+internal import Execution
 internal import Interfaces
+internal import OCI
 internal import Registry
+internal import RemoteCache
 
 /// One `--cache-to`, checked.
 struct CacheDestination: Sendable {

@@ -1,8 +1,9 @@
+internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
-internal import OCI
-internal import Cluster
 internal import Interfaces
+internal import OCI
 internal import Solver
 internal import Tasks
 internal import Telemetry

@@ -1,10 +1,10 @@
 internal import CacheMap
-internal import ClusterModel
-internal import Execution
-internal import Gossip
-internal import LLB
 internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Gossip
 internal import Interfaces
+internal import LLB
 internal import Solver
 
 /// Builds that go from home to home.

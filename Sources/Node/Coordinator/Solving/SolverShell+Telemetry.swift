@@ -1,4 +1,4 @@
-internal import Execution
+internal import ClusterCache
 internal import LLB
 internal import OCI
 internal import Solver
