@@ -3,7 +3,7 @@ import Testing
 
 /// Builds that want the defaults of an earlier BuildKit.
 @Suite struct CompatibilityVersionTests {
-    private static func image(_ type: String = "image", _ attributes: [String: String] = [:]) -> ExporterRequest {
+    private static func image(_ type: ExporterType = .image, _ attributes: [String: String] = [:]) -> ExporterRequest {
         ExporterRequest(type: type, attributes: attributes)
     }
 

@@ -1,5 +1,11 @@
 import CacheMap
+@testable import Cluster
+@testable import ClusterCache
 import ClusterModel
+@testable import Coordinator
+@testable import Daemon
+@testable import Execution
+import Exporters
 import Foundation
 import Gossip
 import Interfaces
@@ -12,12 +18,6 @@ import SwiftProtobuf
 import Synchronization
 internal import Tasks
 import Testing
-
-@testable import Cluster
-@testable import ClusterCache
-@testable import Coordinator
-@testable import Daemon
-@testable import Execution
 
 /// What a node that pulls, or waits to, does for the layers that it has not come to.
 @Suite(.serialized, .timeLimit(.minutes(3)))
@@ -183,18 +183,18 @@ struct PullingTests {
                 guard service == .layer else { return }
                 try await collect(layers, at: puller)
             }
-            let push = ImagePush(
-                loader: puller.executing.loader, registry: puller.parts.pushes.push.registry,
-                fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.periodDefault))
-            let item = ImagePush.Item(
+            let push = ExportRunner(
+                loader: puller.executing.loader, registry: puller.parts.exports.runner.registry,
+                fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.periodDefault), workDirectory: "/unused")
+            let item = ExportRunner.Item(
                 id: "host", platform: .host, tree: Assignment.Input(chain: chain, holders: [holder.selfID]),
                 config: nil,
                 baseConfig: nil)
-            let request = ImagePush.Request(
-                build: "b", items: [item], attributes: [:], metadata: [:], isMultiPlatform: false,
-                session: nil)
-            let outcome = try await push.run(request) { _, _, _, _, _ in }
-            #expect(outcome.response["containerimage.digest"] != nil)
+            let request = ExportRunner.Request(
+                build: "b", exporter: try #require(ExporterRegistry.exporter(for: .image)), index: 0, items: [item],
+                attributes: [:], metadata: [:], isMultiPlatform: false, session: nil)
+            let response = try await push.run(request) { _, _, _, _, _ in }
+            #expect(response["containerimage.digest"] != nil)
             #expect(dialer.count(of: .layer) >= 2)
             let store = puller.parts.snapshots
             #expect(layers.allSatisfy { store.contains($0) && !store.isNeeded($0) })

@@ -99,11 +99,11 @@ import Testing
 
     @Test func `a tree comes with its statements as files, which name the digests of all others`() async throws {
         try await ImageFixture.with { node in
-            let exporter = TreeExporter(
+            let exporter = FilesystemWriter(
                 snapshots: node.snapshots, content: node.content, workDirectory: node.directory + "/work")
             let input = try Self.input(node, ["attestation-prefix": "x."])
             let sink = MemorySink()
-            _ = try await exporter.exportTar(input, to: sink)
+            try await exporter.exportTar(input, to: sink)
             let archive = node.directory + "/tree.tar"
             try await sink.save(to: archive)
             let archived = try JSONDecoder().decode(Statement.self, from: Self.read("x.sbom.spdx.json", in: archive))

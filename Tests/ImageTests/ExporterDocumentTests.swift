@@ -158,17 +158,6 @@ import ContentStore
         #expect(try ResultPlatforms([:]).mismatch(requested: nil, isMultiPlatform: false) == nil)
     }
 
-    @Test func `options that have no effect are named`() {
-        #expect(ExporterOptions.remarks("image", ["name": "a", "annotation.x": "y", "push": ""]).isEmpty)
-        let remarks = ExporterOptions.remarks("local", ["compresion": "zstd", "push": "true", "mode": "delete"])
-        #expect(remarks.count == 2 && remarks[0].contains("compresion") && remarks[1].contains("push"))
-        #expect(ExporterOptions.remarks("tar", ["annotation.x": "y"]).count == 1)
-        #expect(ExporterOptions.remarks("tar", ["annotation.x": "y"], besideImage: true).isEmpty)
-        #expect(ExporterOptions.remarks("oci", ["rewrite-timestamp": "true"]).count == 1)
-        let epoch = ["source.date.epoch": Array("1".utf8)]
-        #expect(ExporterOptions.remarks("oci", ["rewrite-timestamp": "true"], metadata: epoch).isEmpty)
-    }
-
     @Test func `annotations go to their place, those of a platform win`() throws {
         let input = ExportInput(
             items: [], metadata: ["annotation.org.x": Array("frontend".utf8), "annotation.keep": Array("1".utf8)],

@@ -50,8 +50,8 @@ final class ImageFixture: Sendable {
         try FileManager.default.removeItem(atPath: directory)
     }
 
-    func exporter(fetcher: BlobFetcher? = nil) -> ImageExporter {
-        ImageExporter(loader: loader, registry: registry, credentials: AnonymousAccess(), blobFetcher: fetcher)
+    func exporter(fetcher: BlobFetcher? = nil) -> ImageWriter {
+        ImageWriter(loader: loader, registry: registry, credentials: AnonymousAccess(), blobFetcher: fetcher)
     }
 
     /// Pushes an image of two layers: busybox with its links, then a file that replaces and one that deletes.

@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import Interfaces
 package import OCI
 
 /// What is exported: one tree a platform, with what the frontend said about it.
@@ -51,6 +52,8 @@ package struct ExportInput: Sendable {
         self.isMultiPlatform = isMultiPlatform || items.count > 1
     }
 
+    var chains: [LayerChain] { items.map(\.chain) }
+
     /// A Boolean attribute in the forms that Go's `strconv.ParseBool` reads; empty is true, as in `push=`.
     package func flag(_ name: String, default fallback: Bool) throws(ExportError) -> Bool {
         guard let text = attributes[name] else { return fallback }
@@ -64,7 +67,7 @@ package struct ExportInput: Sendable {
     /// Whether the image has an index: for several platforms, and to tie statements to it.
     ///
     /// Statements that belong only in stored images (`inline-only`) make none for a file, unless `attestation-inline` says so.
-    func hasIndex(_ kind: ImageExporter.Kind) throws(ExportError) -> Bool {
+    func hasIndex(_ kind: ExporterType) throws(ExportError) -> Bool {
         if isMultiPlatform { return true }
         let countsAll = try flag("attestation-inline", default: kind == .image)
         return items.contains { $0.statements.contains { countsAll || !$0.isInlineOnly } }

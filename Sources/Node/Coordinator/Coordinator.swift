@@ -24,7 +24,7 @@ package struct Coordinator: Sendable {
     let blobs: ContentStore
     var fetcher: LayerFetcher
     let integrity: StoreIntegrity
-    let pushes: ImagePushService
+    let exports: PeerExportService
     let metadata: SourceMetadata
     /// Digests of what operations read, for this node's builds and for peers that ask.
     package let contents: ContentDigests
@@ -34,7 +34,6 @@ package struct Coordinator: Sendable {
     package let downloads: HTTPSource
     /// What made the inputs that builds give each other.
     let madeInputs = InputProvenance()
-    let exportDirectory: String
     let platforms: [Platform]
     /// Whether members may ask for secrets and logins of this node's clients: only those that have proved a cluster key.
     let givesSecrets: Bool
@@ -65,9 +64,8 @@ package struct Coordinator: Sendable {
     ) throws {
         dialer = cluster
         (snapshots, blobs) = (stores.snapshots, stores.blobs)
-        (fetcher, pushes) = (executing.fetcher, executing.pushes)
+        (fetcher, exports) = (executing.fetcher, executing.exports)
         integrity = executing.integrity
-        exportDirectory = stores.root + "/exports"
         self.platforms = platforms
         self.givesSecrets = givesSecrets
         self.provenanceFields = provenanceFields
@@ -84,7 +82,7 @@ package struct Coordinator: Sendable {
         let layouts = OCILayoutSource(loader: executing.loader)
         downloads = try HTTPSource(
             content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
-            limits: executing.pushes.push.registry.limits)
+            limits: executing.exports.runner.registry.limits)
         copies = ContextCopies(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(
@@ -119,12 +117,5 @@ package struct Coordinator: Sendable {
     /// Answers questions of steps on other nodes for this node's clients.
     package var sessions: SessionServer {
         SessionServer(session: { [solver] asker in await solver.session(of: asker) }, givesSecrets: givesSecrets)
-    }
-
-    /// Exports what this node holds for other home nodes: to registries, and to the clients of those nodes.
-    package var exports: ImagePushService {
-        var exports = pushes
-        exports.exportToClient = { try await Export.serve($0, for: $1, at: self, progress: $2) }
-        return exports
     }
 }

@@ -35,7 +35,7 @@ struct PeerServer: Sendable {
     let taker: ReplicaReceiver
     let executing: ExecutionParts
     let execution: ExecutionService
-    let exports: ImagePushService
+    let exports: PeerExportService
     let sessions: SessionServer
     let contents: ContentDigests
     let copies: ContextCopies
@@ -63,7 +63,7 @@ struct PeerServer: Sendable {
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = coordinator.solver] asker in await solver.session(of: asker) })
-        (exports, sessions, contents) = (coordinator.exports, coordinator.sessions, coordinator.contents)
+        (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
         (copies, times) = (coordinator.copies, coordinator.times)
         self.history = history
         scope = BuildScope(build: "", spans: spans)

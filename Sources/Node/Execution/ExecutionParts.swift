@@ -66,7 +66,7 @@ package struct ExecutionParts: Sendable {
     package let images: RegistryImageSource
     package let repositories: GitSource
     package let sharing: ImageShare
-    package let pushes: ImagePushService
+    package let exports: PeerExportService
     package let executor: Executor
 
     /// Puts them together; nothing runs before somebody asks for it.
@@ -107,9 +107,10 @@ package struct ExecutionParts: Sendable {
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
             lender: { try await ForwardedAgent.lend($0, of: $1, $2) })
-        pushes = ImagePushService(
-            push: ImagePush(loader: loader, registry: registry, fetcher: fetcher), dialer: cluster,
-            trees: settings.trees)
+        exports = PeerExportService(
+            runner: ExportRunner(
+                loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),
+            dialer: cluster, trees: settings.trees)
 
         trial = RuntimeProbe(steps: steps, snapshots: snapshots)
         fitness = RuntimeHealth(logger: logger) { [trial] in try await trial.run() }

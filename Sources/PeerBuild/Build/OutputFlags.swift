@@ -1,8 +1,10 @@
 internal import Client
+internal import Exporters
+internal import Interfaces
 
 /// `--output`, `--push`, `--load`, `--tag` and `--annotation` as exporters.
 struct OutputFlags {
-    private(set) var exporters: [BuildRequest.Exporter] = []
+    private(set) var exporters: [Client.BuildRequest.Exporter] = []
 
     init(_ options: BuildOptions) throws(BuildPlanError) {
         for text in options.outputs where !text.isEmpty {
@@ -15,7 +17,10 @@ struct OutputFlags {
         if options.load, !exporters.contains(where: { $0.target == .dockerEngine }) {
             exporters.append(.init(type: "docker", target: .dockerEngine))
         }
-        for index in exporters.indices where ["image", "oci", "docker"].contains(exporters[index].type) {
+        for index in exporters.indices {
+            guard ExporterRegistry.exporter(for: ExporterType(exporters[index].type))?.makesImage == true else {
+                continue
+            }
             if options.push, exporters[index].type == "image" { exporters[index].attributes["push"] = "true" }
             if !tags.isEmpty { exporters[index].attributes["name"] = tags.joined(separator: ",") }
             let attributes = exporters[index].attributes
@@ -32,51 +37,47 @@ struct OutputFlags {
     }
 
     /// One `--output`; nil for `type=cacheonly`.
-    private static func exporter(_ text: String) throws(BuildPlanError) -> BuildRequest.Exporter? {
+    private static func exporter(_ text: String) throws(BuildPlanError) -> Client.BuildRequest.Exporter? {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
         if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
         let fields = try CSVFields(text, flag: "--output")
         guard let type = fields["type"] else { throw BuildPlanError(usage: "--output \(text): type is missing") }
         var attributes = fields.attributes(without: ["type", "dest"])
         let destination = fields["dest"]
-        let isLayout = BuildxSyntax.boolean(attributes["tar"] ?? "") == false
-        switch type {
-        case "cacheonly": return nil
-        case "image", "registry":
-            guard destination == nil else { throw BuildPlanError(usage: "--output \(text): \(type) takes no dest") }
-            if type == "registry" { attributes["push"] = attributes["push"] ?? "true" }
-            return .init(type: "image", attributes: attributes)
-        case "local":
-            guard let destination, destination != "-" else {
-                throw BuildPlanError(usage: "--output \(text): local needs dest=DIR")
-            }
-            return .init(type: type, attributes: attributes, target: .directory(destination))
-        case "oci" where isLayout, "docker" where isLayout:
-            guard let destination, destination != "-" else {
-                throw BuildPlanError(usage: "--output \(text): tar=false needs dest=DIR")
-            }
-            return .init(type: type, attributes: attributes, target: .layout(destination))
-        case "tar", "oci", "docker":
-            return .init(type: type, attributes: attributes, target: try target(destination, type, text))
-        default:
+        if type == "cacheonly" { return nil }
+        if type == "registry" { attributes["push"] = attributes["push"] ?? "true" }
+        guard let exporter = ExporterRegistry.exporter(for: type == "registry" ? .image : ExporterType(type)) else {
             throw BuildPlanError(
-                usage: "--output \(text): type must be one of local, tar, oci, docker, image, registry, cacheonly")
+                usage: "--output \(text): type must be one of \(ExporterRegistry.typeList), registry, cacheonly")
         }
+        func directory(for option: String) throws(BuildPlanError) -> String {
+            guard let destination, destination != "-" else {
+                throw BuildPlanError(usage: "--output \(text): \(option) needs dest=DIR")
+            }
+            return destination
+        }
+        var output = Client.BuildRequest.Exporter(type: exporter.type.description, attributes: attributes)
+        switch exporter.destination(attributes) {
+        case .registry:
+            guard destination == nil else { throw BuildPlanError(usage: "--output \(text): \(type) takes no dest") }
+        case .file: output.target = file(destination, type: exporter.type)
+        case .directory: output.target = .directory(try directory(for: type))
+        case .contentStore: output.target = .layout(try directory(for: "tar=false"))
+        }
+        return output
     }
 
-    private static func target(
-        _ destination: String?, _ type: String, _ text: String
-    ) throws(BuildPlanError) -> BuildRequest.Target {
+    private static func file(_ destination: String?, type: ExporterType) -> Client.BuildRequest.Target {
         switch destination {
         case "-"?: .standardOutput
         case let file?: .file(file)
-        case nil where type == "docker": .dockerEngine
+        case nil where type == .docker: .dockerEngine
         case nil: .standardOutput
         }
     }
 
     /// `[TYPE:]KEY=VALUE`; types are those of image indexes and manifests.
-    private static func annotate(_ exporter: inout BuildRequest.Exporter, _ text: String) throws(BuildPlanError) {
+    private static func annotate(_ exporter: inout Client.BuildRequest.Exporter, _ text: String) throws(BuildPlanError) {
         let (name, value) = try BuildPlan.pair(text, flag: "--annotation")
         let types = ["index", "manifest", "index-descriptor", "manifest-descriptor"]
         guard let colon = name.firstIndex(of: ":") else {

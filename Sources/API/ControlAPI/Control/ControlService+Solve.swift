@@ -117,10 +117,11 @@ extension ControlService {
 
     private static func exporters(_ request: Moby_Buildkit_V1_SolveRequest) -> [ExporterRequest] {
         if !request.exporters.isEmpty {
-            return request.exporters.map { ExporterRequest(type: $0.type, attributes: $0.attrs) }
+            return request.exporters.map { ExporterRequest(type: ExporterType($0.type), attributes: $0.attrs) }
         }
         guard !request.exporterDeprecated.isEmpty else { return [] }
-        return [ExporterRequest(type: request.exporterDeprecated, attributes: request.exporterAttrsDeprecated)]
+        let type = ExporterType(request.exporterDeprecated)
+        return [ExporterRequest(type: type, attributes: request.exporterAttrsDeprecated)]
     }
 
     /// What would silently change a build's meaning if it were ignored.

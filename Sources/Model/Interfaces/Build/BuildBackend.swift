@@ -140,14 +140,27 @@ package struct BuildRequest: Sendable {
 
 /// One `--output`.
 package struct ExporterRequest: Sendable, Hashable {
-    /// `image`, `oci`, `docker`, `tar` or `local`.
-    package var type: String
+    package var type: ExporterType
     package var attributes: [String: String]
 
-    package init(type: String, attributes: [String: String]) {
+    package init(type: ExporterType, attributes: [String: String]) {
         self.type = type
         self.attributes = attributes
     }
+}
+
+/// The name of an exporter, as in `--output type=NAME`.
+///
+/// Clients may send any name; `ExporterRegistry` lists the supported ones.
+package struct ExporterType: Sendable, Hashable, ExpressibleByStringLiteral, CustomStringConvertible {
+    package static let image: Self = "image"
+    package static let oci: Self = "oci"
+    package static let docker: Self = "docker"
+
+    package let description: String
+
+    package init(_ name: String) { description = name }
+    package init(stringLiteral name: String) { self.init(name) }
 }
 
 /// One `--cache-from` or `--cache-to`.

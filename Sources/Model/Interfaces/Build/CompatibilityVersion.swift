@@ -42,11 +42,11 @@ package enum CompatibilityVersion: Int, Sendable, CaseIterable {
     package func attributes(of exporter: ExporterRequest, hasAttestations: Bool) -> [String: String] {
         guard self != .current, Self.images.contains(exporter.type) else { return exporter.attributes }
         // Docker's media types until 0.31, unless the image needs OCI's.
-        let usesOCITypes = exporter.type == "oci" || hasAttestations
+        let usesOCITypes = exporter.type == .oci || hasAttestations
         return exporter.attributes.merging(["oci-mediatypes": "\(usesOCITypes)", "oci-artifact": "false"]) { own, _ in
             own
         }
     }
 
-    private static let images: Set = ["image", "oci", "docker"]
+    private static let images: Set<ExporterType> = [.image, .oci, .docker]
 }

@@ -1319,7 +1319,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
 
   package var items: [Peerbuild_Peer_V1_ExportRequest.Item] = []
 
-  /// Type of the exporter; empty for an image.
+  /// Type of the exporter.
   package var exporter: String = String()
 
   /// Which of the client's exporters it is.

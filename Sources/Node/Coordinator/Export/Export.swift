@@ -9,10 +9,12 @@ internal import Logging
 internal import OCI
 internal import Snapshots
 internal import Solver
-internal import Synchronization
 
 /// Runs a build's exporters over its result.
 struct Export: Sendable {
+    /// Disk space that an export leaves free for records, logs and build contexts.
+    private static let reserveBytes: UInt64 = 64 << 20
+
     let build: Build
     let node: Coordinator
 
@@ -50,82 +52,120 @@ struct Export: Sendable {
     private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
         return try await session().findExporters(metadata: result.metadata, references: references).map {
-            ExporterRequest(type: $0.type, attributes: $0.attributes)
+            ExporterRequest(type: ExporterType($0.type), attributes: $0.attributes)
         }
     }
 
     private func export(
-        _ exporter: ExporterRequest, index: Int, _ trees: [Build.Tree], _ result: BuildResult
+        _ output: ExporterRequest, index: Int, _ trees: [Build.Tree], _ result: BuildResult
     ) async throws -> [String: String] {
-        let name =
-            switch exporter.type {
-            case "image": "exporting to image"
-            case "oci": "exporting to oci image format"
-            case "docker": "exporting to docker image format"
-            case "tar": "exporting to client tarball"
-            case "local": "exporting to client directory"
-            default:
-                throw BuildError(
-                    "exporter \"\(exporter.type)\" could not be found; use image, oci, docker, tar or local")
-            }
-        var result = result
-        if ExporterOptions.isImage(exporter.type) {
-            result.metadata = ExporterOptions.metadata(result.metadata, replacedBy: exporter.attributes)
+        guard let exporter = ExporterRegistry.exporter(for: output.type) else {
+            throw BuildError("exporter \"\(output.type)\" could not be found; use one of \(ExporterRegistry.typeList)")
         }
-        let exported = result
-        return try await build.progress.around(name) { vertex in
-            let attributes = attributes(of: exporter)
-            let remarks = ExporterOptions.remarks(
-                exporter.type, attributes, metadata: exported.metadata,
-                besideImage: build.request.exporters.contains { ExporterOptions.isImage($0.type) })
-            for remark in remarks {
-                await build.warn(BuildWarning(vertex: vertex, short: remark))
+        var result = result
+        result.metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
+        return try await build.progress.around(exporter.stepName) { [result] vertex in
+            let attributes = attributes(of: output)
+            let besideImage = build.request.exporters.contains {
+                ExporterRegistry.exporter(for: $0.type)?.makesImage == true
+            }
+            for warning in exporter.warnings(for: attributes, metadata: result.metadata, besideImage: besideImage) {
+                await build.warn(BuildWarning(vertex: vertex, short: warning))
             }
             let progress: OperationContext.Progress = { [progress = build.progress] id, name, current, total, done in
                 progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
             }
             return try await DamagedData.retrying { isRetry in
                 if isRetry { progress("replacing corrupt data", "", 0, 0, true) }
-                let current = isRetry ? try await build.trees(of: exported) : trees
-                return try await attempt(exporter, index, current, exported, progress)
+                var trees = isRetry ? try await build.trees(of: result) : trees
+                trees = try await StatementReader(build: build, node: node).add(result, to: trees)
+                let request = ExportRunner.Request(
+                    build: build.request.reference, exporter: exporter, index: index,
+                    items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
+                    isMultiPlatform: result.isMultiPlatform, session: build.request.session)
+                return try await place(request, trees, result, progress)
             }
         }
     }
 
-    private func attempt(
-        _ exporter: ExporterRequest, _ index: Int, _ trees: [Build.Tree], _ result: BuildResult,
+    /// Runs one export at a holder of the layers or on this node.
+    ///
+    /// A push goes from a holder straight to the registry. Output for the client is produced here, unless this node
+    /// lacks the disk space or, being rootless, the privileges to store the layers.
+    private func place(
+        _ request: ExportRunner.Request, _ trees: [Build.Tree], _ result: BuildResult,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
-        let trees = try await StatementReader(build: build, node: node).add(result, to: trees)
-        if exporter.type == "image" { return try await push(exporter, trees, result, progress) }
-        if let response = try await sendFromHolder(exporter, index, trees, result, progress) { return response }
+        let isPush = request.exporter.destination(request.attributes) == .registry
+        // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
+        let canDelegate =
+            try node.givesSecrets && (isPush || request.session != nil)
+            && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
+        let selfID = node.dialer.selfID
+        let holders: [PeerID] =
+            if !canDelegate {
+                []
+            } else if isPush {
+                Array((trees.first?.tree.holders ?? []).prefix { $0 != selfID })
+            } else {
+                trees.flatMap(\.tree.holders).filter { $0 != selfID }
+            }
+        if !holders.isEmpty, isPush || !hasRoom(for: trees) {
+            do {
+                if let response = try await export(request, of: trees, by: holders, progress) { return response }
+            } catch let error as BuildError where isPush {
+                // This node may be the only one that reaches the registry.
+                node.logger.info("a holder could not push an image; this node tries", metadata: ["error": "\(error)"])
+            }
+        }
         let held = LayerPins(node.snapshots)
         defer { held.release() }
-        let fetched: [Build.Tree]
-        do { fetched = try await build.fetch(trees, in: held) } catch {
-            guard FailureCause(of: error) == .node(.privileges),
-                let response = try await sendFromHolder(exporter, index, trees, result, progress, despiteRoom: true)
+        var local = request
+        do { local.items = try Self.items(try await build.fetch(trees, in: held), result) } catch {
+            guard !isPush, FailureCause(of: error) == .node(.privileges),
+                let response = try await export(request, of: trees, by: holders, progress)
             else { throw error }
             return response
         }
-        return try await send(exporter, try input(exporter, fetched, result), index, progress)
+        return try await node.exports.runner.run(local, progress: progress)
     }
 
-    /// Sends what is on this node to the client.
+    /// Has the first holder export that can.
     ///
-    /// - Throws: `DamagedData` only before anything was sent.
-    func send(
-        _ exporter: ExporterRequest, _ input: ExportInput, _ index: Int, _ progress: @escaping OperationContext.Progress
-    ) async throws -> [String: String] {
-        let trees = input.items.map(\.chain)
-        return switch exporter.type {
-        case "tar": try await node.integrity.sending(trees) { try await tar(input, index, progress) }
-        case "local": try await node.integrity.sending(trees) { try await directory(input, index, progress) }
-        default: try await archive(exporter, input, index, progress)
+    /// - Returns: the exporter response; nil when none of them did it.
+    private func export(
+        _ request: ExportRunner.Request, of trees: [Build.Tree], by holders: [PeerID],
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String]? {
+        for holder in holders where node.dialer.isLive(holder) {
+            do {
+                let outcome = try await node.exports.export(request, at: holder, progress: progress)
+                build.progress.addExport(outcome.moved)
+                return outcome.response
+            } catch let error as BuildError {
+                throw error
+            } catch {
+                try Task.checkCancellation()
+                node.logger.warning(
+                    "a holder did not finish an export",
+                    metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
+                // The holder may have found damage, and revoked the result that the next one would export.
+                if error is VertexFailure { try await build.checkCurrent(trees) }
+            }
         }
+        return nil
     }
 
-    func attributes(of exporter: ExporterRequest) -> [String: String] {
+    private func hasRoom(for trees: [Build.Tree]) -> Bool {
+        var missing: [LayerDescriptor] = []
+        for layer in trees.flatMap(\.tree.chain.layers) where !missing.contains(layer) {
+            if !node.snapshots.contains(layer.id) { missing.append(layer) }
+        }
+        guard !missing.isEmpty, let free = MachineSampler.diskFree(at: node.snapshots.root) else { return true }
+        return free > UInt64(clamping: missing.totalBytes) + Self.reserveBytes
+    }
+
+    private func attributes(of exporter: ExporterRequest) -> [String: String] {
         var attributes = exporter.attributes
         // An empty one says that there is none, whatever the frontend found; words are for the frontend.
         if attributes["source-date-epoch"] == nil,
@@ -137,7 +177,7 @@ struct Export: Sendable {
     }
 
     /// The trees in the order that the result gives its platforms.
-    static func items(_ trees: [Build.Tree], _ result: BuildResult) throws -> [ImagePush.Item] {
+    private static func items(_ trees: [Build.Tree], _ result: BuildResult) throws -> [ExportRunner.Item] {
         let platforms = try ResultPlatforms(result.metadata).entries
         guard result.isMultiPlatform || platforms.count == 1 else {
             throw BuildError("cannot export multiple platforms without multi-platform enabled")
@@ -147,18 +187,10 @@ struct Export: Sendable {
                 throw BuildError("failed to find ref for ID \(entry.id)")
             }
             func metadata(_ key: String) -> [UInt8]? { result.metadata["\(key)/\(entry.id)"] ?? result.metadata[key] }
-            return ImagePush.Item(
+            return ExportRunner.Item(
                 id: entry.id, platform: entry.platform, tree: tree.tree, config: metadata("containerimage.config"),
                 baseConfig: metadata("containerimage.base.config"), statements: tree.statements)
         }
-    }
-
-    private func input(
-        _ exporter: ExporterRequest, _ trees: [Build.Tree], _ result: BuildResult
-    ) throws -> ExportInput {
-        ExportInput(
-            items: try Self.items(trees, result).map(\.exported), metadata: result.metadata,
-            attributes: attributes(of: exporter), isMultiPlatform: result.isMultiPlatform)
     }
 
     /// Refuses a result whose platforms make no sense, and warns of one that was not asked for.
@@ -182,93 +214,32 @@ struct Export: Sendable {
         }
         return session
     }
-}
 
-extension Export {
-    private func tar(
-        _ input: ExportInput, _ index: Int, _ progress: @escaping OperationContext.Progress
-    ) async throws -> [String: String] {
-        let exporter = TreeExporter(
-            snapshots: node.snapshots, content: node.blobs, workDirectory: node.exportDirectory, progress: progress)
-        let response = ResponseBox()
-        try await session().sendFile(exporter: index, metadata: [:]) { sink in
-            response.set(try await exporter.exportTar(input, to: sink))
-        }
-        return response.value
+    /// Refuses exporters that the release did not have, and says what else is not as it was.
+    private func checkCompatibility(of exporters: [ExporterRequest]) throws(BuildError) {
+        let version = build.request.compatibility
+        try version.check(exporters)
+        // It let everybody write the files of repositories.
+        guard version == .release0_13, build.graphs.values.contains(where: \.hasRepositories) else { return }
+        build.progress.warn(
+            "reading the compatibility-version",
+            "files of git repositories have mode 0644, not 0666 as with compatibility-version \(version.rawValue); "
+                + "where the digest of the image counts, set their modes with COPY --chmod")
     }
 
-    private func directory(
-        _ input: ExportInput, _ index: Int, _ progress: @escaping OperationContext.Progress
-    ) async throws -> [String: String] {
-        let session = try session()
-        let exporter = TreeExporter(
-            snapshots: node.snapshots, content: node.blobs, workDirectory: node.exportDirectory, progress: progress)
-        try await exporter.withDirectory(input) { directory in
-            progress("copying files", "", 0, 0, false)
-            try await session.sendDirectory(exporter: index, directory) {
-                progress("copying files", "", $0, 0, false)
-            }
-            progress("copying files", "", 0, 0, true)
-        }
-        return input.responseMetadata
-    }
-
-    /// An image is made and pushed where its layers are; they do not pass through the home node.
-    ///
-    /// Without a cluster key they do: other nodes do not hear the client's login. They also do for a registry on this
-    /// machine's loopback, and after a holder has failed: only this node may reach the registry.
-    private func push(
-        _ exporter: ExporterRequest, _ trees: [Build.Tree], _ result: BuildResult,
-        _ progress: @escaping OperationContext.Progress
-    ) async throws -> [String: String] {
-        let request = ImagePush.Request(
-            build: build.request.reference, items: try Self.items(trees, result), attributes: attributes(of: exporter),
-            metadata: result.metadata, isMultiPlatform: result.isMultiPlatform, session: build.request.session)
-        let input = ExportInput(
-            items: [], metadata: request.metadata, attributes: request.attributes,
-            isMultiPlatform: request.isMultiPlatform)
-        let isDelegable = try node.givesSecrets && (!input.pushesToLoopback() || node.dialer.sharesLoopback)
-        let holders = isDelegable ? (trees.first?.tree.holders ?? []).prefix { $0 != node.dialer.selfID } : []
-        do {
-            if let response = try await export(request, of: trees, by: Array(holders), progress) { return response }
-        } catch let error as BuildError {
-            node.logger.info("a holder could not push an image; this node tries", metadata: ["error": "\(error)"])
-        }
-        let held = LayerPins(node.snapshots)
-        defer { held.release() }
-        var local = request
-        local.items = try Self.items(try await build.fetch(trees, in: held), result)
-        let outcome = try await node.pushes.push.run(local, progress: progress)
-        build.progress.addExport(outcome.moved)
-        return outcome.response
-    }
-
-    private func archive(
-        _ request: ExporterRequest, _ input: ExportInput, _ index: Int, _ progress: @escaping OperationContext.Progress
-    ) async throws -> [String: String] {
-        let exporter = node.pushes.push.exporter(for: build.request.session, progress: progress)
-        let kind = ImageExporter.Kind(rawValue: request.type) ?? .oci
-        let image = try await node.fetcher.packing(input.items.map(\.chain), progress) {
-            let image = try await exporter.assemble(input, kind: kind)
-            try await exporter.requireAll(image)
-            return image
-        }
-        let session = try session()
-        if try !input.flag("tar", default: true) {
-            try await exporter.exportContent(image, to: session.contentStore("export"))
-        } else {
-            try await session.sendFile(exporter: index, metadata: image.response) { sink in
-                try await exporter.exportArchive(image, kind: kind, to: sink)
-            }
-        }
-        return image.response.merging(input.responseMetadata) { own, _ in own }
+    /// The exporter with the release's defaults.
+    private func compatible(_ exporter: ExporterRequest, for result: BuildResult) -> ExporterRequest {
+        let hasAttestations = result.attestations.values.contains { !$0.isEmpty }
+        return ExporterRequest(
+            type: exporter.type,
+            attributes: build.request.compatibility.attributes(of: exporter, hasAttestations: hasAttestations))
     }
 }
 
-/// Carries a value out of the closure that writes an export.
-private final class ResponseBox: Sendable {
-    private let state = Mutex<[String: String]>([:])
-
-    func set(_ response: [String: String]) { state.withLock { $0 = response } }
-    var value: [String: String] { state.withLock { $0 } }
+extension DefinitionGraph {
+    fileprivate var hasRepositories: Bool {
+        vertices.contains { vertex in
+            if case .source(let source) = vertex.operation.op { source.identifier.hasPrefix("git://") } else { false }
+        }
+    }
 }

@@ -109,7 +109,7 @@ struct CacheExport: Sendable {
         _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [Descriptor] {
-        let exporter = node.pushes.push.exporter(for: build.request.session, progress: progress)
+        let exporter = node.exports.runner.imageWriter(for: build.request.session, progress: progress)
         var seen = own
         var pieces: [CachePiece] = []
         for result in entries.flatMap(\.outside.values) {

@@ -92,7 +92,7 @@ actor CacheImports {
     init(_ places: [Place], keys: VertexKeys, node: Coordinator, progress: BuildProgress) {
         self.places = places
         self.keys = keys
-        (loader, fetcher, invalidations) = (node.pushes.push.loader, node.fetcher, node.solver.records.invalidations)
+        (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
         self.progress = progress
     }
 

@@ -15,7 +15,7 @@ struct CacheLayers: Sendable {
     /// Whether the place is open to this node alone: a directory of the client's, or a server on loopback.
     let isCoordinatorOnly: Bool
 
-    private var pushes: CachePushService { CachePushService(node.pushes) }
+    private var pushes: CachePushService { CachePushService(node.exports) }
 
     /// Writes them; returns the blob of each layer, without those that no node gives, which the client is told.
     ///

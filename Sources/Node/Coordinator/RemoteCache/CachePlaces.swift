@@ -32,7 +32,7 @@ extension Coordinator {
     func imports(
         _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress
     ) -> CacheImports {
-        let stores = CacheStores(registry: pushes.push.registry, session: session)
+        let stores = CacheStores(registry: exports.runner.registry, session: session)
         let places = options.map { option in
             CacheImports.Place(
                 name: option.attributes["ref"] ?? option.attributes["src"] ?? option.type,
@@ -44,7 +44,7 @@ extension Coordinator {
     /// Checks a `--cache-to`, before anything runs for it.
     func destination(_ option: CacheOption, of session: (any ClientSession)?) throws -> CacheDestination {
         let target = try CacheTarget(exporting: option)
-        let stores = CacheStores(registry: pushes.push.registry, session: session)
+        let stores = CacheStores(registry: exports.runner.registry, session: session)
         return CacheDestination(
             title: target.place.exportTitle, isInline: target.place == .inline, hasEverything: target.mode == .max,
             ignoresErrors: target.ignoresErrors,

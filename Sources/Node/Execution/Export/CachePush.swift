@@ -36,7 +36,7 @@ package struct CachePush: Sendable {
     }
 
     /// What it shares with pushes of images.
-    let parts: ImagePush
+    let parts: ExportRunner
 
     /// Writes the blobs that the cache lacks.
     ///
@@ -50,7 +50,7 @@ package struct CachePush: Sendable {
         let held = LayerPins(parts.fetcher.snapshots)
         defer { held.release() }
         let fetcher = parts.fetcher
-        let exporter = parts.exporter(for: request.session, progress: progress)
+        let exporter = parts.imageWriter(for: request.session, progress: progress)
         return try await withThrowingTaskGroup(of: (Digest, Descriptor)?.self) { group in
             var blobs: [Digest: Descriptor] = [:]
             for (index, layer) in request.layers.enumerated() {
@@ -75,7 +75,7 @@ package struct CachePush: Sendable {
 
     /// Packs a tree of one layer and writes its blob.
     private static func write(
-        _ layer: LayerChain, to writer: any CacheWriter, as target: CacheTarget, by exporter: ImageExporter,
+        _ layer: LayerChain, to writer: any CacheWriter, as target: CacheTarget, by exporter: ImageWriter,
         _ progress: OperationContext.Progress
     ) async throws -> Descriptor? {
         let blobs = try await exporter.blobs(
@@ -104,7 +104,7 @@ package struct CachePush: Sendable {
         }
     }
 
-    private static func described(_ blob: ImageExporter.Blob) -> Descriptor {
+    private static func described(_ blob: ImageWriter.Blob) -> Descriptor {
         var descriptor = blob.descriptor
         descriptor.annotations = (descriptor.annotations ?? [:]).merging([
             FoundCache.diffIDAnnotation: blob.diffID.description, FoundCache.createdAnnotation: blob.created,

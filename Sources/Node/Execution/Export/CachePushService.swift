@@ -17,9 +17,9 @@ package struct CachePushService: Sendable {
     package let push: CachePush
     let dialer: any PeerDialer
 
-    package init(_ pushes: ImagePushService) {
-        push = CachePush(parts: pushes.push)
-        dialer = pushes.dialer
+    package init(_ exports: PeerExportService) {
+        push = CachePush(parts: exports.runner)
+        dialer = exports.dialer
     }
 
     /// Writes for the home node that opened the stream, and stops when that ends it.

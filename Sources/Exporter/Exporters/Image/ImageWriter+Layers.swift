@@ -5,7 +5,7 @@ package import OCI
 package import Registry
 
 /// Layers as blobs without an image, for caches.
-extension ImageExporter {
+extension ImageWriter {
     /// A layer's blob and where it can be had.
     package struct Blob: Sendable {
         package let descriptor: Descriptor

@@ -12,7 +12,9 @@ internal import Tasks
 internal import Transfer
 
 /// Exports file trees instead of images (exporters `tar` and `local`).
-package struct TreeExporter: Sendable {
+package struct FilesystemWriter: Sendable {
+    static let attributes: Set = ["source-date-epoch", "attestation-prefix"]
+
     private let snapshots: SnapshotStore
     /// Has what is stated about the trees.
     private let content: ContentStore
@@ -32,7 +34,7 @@ package struct TreeExporter: Sendable {
     }
 
     /// Streams the trees as one tar archive; the trees of several platforms get a directory each.
-    package func exportTar(_ input: ExportInput, to sink: any ByteSink) async throws -> [String: String] {
+    func exportTar(_ input: ExportInput, to sink: any ByteSink) async throws {
         progress("sending tarball", "", 0, 0, false)
         try await withViews(input, isSplit: input.isMultiPlatform) { views in
             for view in views {
@@ -46,13 +48,12 @@ package struct TreeExporter: Sendable {
         }
         try await sink.write(TarWriter.endMark)
         progress("sending tarball", "", 0, 0, true)
-        return input.responseMetadata
     }
 
     /// Lends `body` a directory that holds the trees, for as long as it runs.
     ///
     /// Several platforms get a directory each, or with `platform-split=false` share one.
-    package func withDirectory<Result: Sendable>(
+    func withDirectory<Result: Sendable>(
         _ input: ExportInput, _ body: @Sendable (SentDirectory) async throws -> Result
     ) async throws -> Result {
         let mode = (input.attributes["mode"] ?? "").trimmingCharacters(in: .whitespaces).lowercased()

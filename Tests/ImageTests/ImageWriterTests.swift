@@ -11,7 +11,7 @@ import Testing
 @testable import Exporters
 @testable import ImageSource
 
-@Suite struct ImageExporterTests {
+@Suite struct ImageWriterTests {
     private static func input(_ chain: LayerChain, base: [UInt8]?, _ attributes: [String: String]) -> ExportInput {
         let config =
             #"{"architecture":"\#(Platform.host.architecture)","os":"linux","config":{"Cmd":["/bin/sh"]},"#
@@ -116,7 +116,7 @@ import Testing
 
     @Test func `platforms that share a directory may not overwrite each other's files`() async throws {
         try await Self.withImage { registry, node, base, chain in
-            let exporter = TreeExporter(
+            let exporter = FilesystemWriter(
                 snapshots: node.snapshots, content: node.content, workDirectory: node.directory + "/work")
             var input = Self.input(
                 LayerChain([try #require(chain.layers.last)]), base: nil,
@@ -246,11 +246,11 @@ import Testing
 
     @Test func `a tree is exported as an archive and as a directory`() async throws {
         try await Self.withImage { registry, node, base, chain in
-            let exporter = TreeExporter(
+            let exporter = FilesystemWriter(
                 snapshots: node.snapshots, content: node.content, workDirectory: node.directory + "/work")
             var input = Self.input(chain, base: nil, [:])
             let sink = MemorySink()
-            _ = try await exporter.exportTar(input, to: sink)
+            try await exporter.exportTar(input, to: sink)
             let archive = node.directory + "/tree.tar"
             try await sink.save(to: archive)
             let hello = try DockerRegistry.output("/usr/bin/tar", ["-xOf", archive, "app/hello"])

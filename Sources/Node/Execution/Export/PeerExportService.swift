@@ -10,21 +10,14 @@ internal import SwiftProtobuf
 internal import Telemetry
 
 /// Both sides of "export": a home node has a result pushed by the node that holds it.
-package struct ImagePushService: Sendable {
+package struct PeerExportService: Sendable {
     private static let itemsMax = 64
     /// Progress that may wait for a slow home node; older progress is dropped, as newer replaces it.
     private static let eventsMax = 256
 
-    /// Exports to a client of another home node.
-    package typealias ClientExport =
-        @Sendable (ImagePush.Request, any ClientSession, @escaping OperationContext.Progress) async throws
-        -> (response: [String: String], moved: MovedBytes)
-
-    package let push: ImagePush
+    package let runner: ExportRunner
     let dialer: any PeerDialer
     let trees: (any TreeSender)?
-    /// Set where the service is served.
-    package var exportToClient: ClientExport?
 
     /// Exports for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
@@ -34,7 +27,7 @@ package struct ImagePushService: Sendable {
         }
     }
 
-    private func serve(_ request: ImagePush.Request, on stream: any PeerStream) async throws {
+    private func serve(_ request: ExportRunner.Request, on stream: any PeerStream) async throws {
         let (events, continuation) = AsyncStream.makeStream(
             of: Peerbuild_Peer_V1_ExportEvent.self, bufferingPolicy: .bufferingNewest(Self.eventsMax))
         try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExportEvent?.self) { group in
@@ -71,7 +64,7 @@ package struct ImagePushService: Sendable {
     }
 
     private func result(
-        of request: ImagePush.Request, progress: @escaping OperationContext.Progress
+        of request: ExportRunner.Request, progress: @escaping OperationContext.Progress
     ) async -> Peerbuild_Peer_V1_ExportEvent {
         do {
             let outcome = try await Span.around("export from a holder") { try await export(request, progress) }
@@ -85,29 +78,34 @@ package struct ImagePushService: Sendable {
     }
 
     private func export(
-        _ request: ImagePush.Request, _ progress: @escaping OperationContext.Progress
+        _ request: ExportRunner.Request, _ progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
         for draft in request.items.flatMap(\.statements) {
-            guard try await push.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
+            guard try await runner.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
                 throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
             }
         }
-        if request.exporter == "image" { return try await push.run(request, progress: progress) }
-        guard let exportToClient, let trees, let coordinator = request.coordinator else {
-            throw PeerCallError.malformed("an export of type \(request.exporter), which this node does not send")
+        var request = request
+        if request.exporter.destination(request.attributes) != .registry {
+            guard let trees, let coordinator = request.coordinator else {
+                throw PeerCallError.malformed("an export of type \(request.exporter.type), which this node cannot send")
+            }
+            request.session = RemoteClient(build: request.build, coordinator: coordinator, dialer: dialer, trees: trees)
         }
-        let client = RemoteClient(build: request.build, coordinator: coordinator, dialer: dialer, trees: trees)
-        return try await exportToClient(request, client, progress)
+        return try await TransferTally.counting { try await runner.run(request, progress: progress) }
     }
 
     private static func request(
         _ message: Peerbuild_Peer_V1_ExportRequest, _ dialer: any PeerDialer
-    ) throws -> ImagePush.Request {
+    ) throws -> ExportRunner.Request {
         guard message.items.count <= itemsMax else { throw PeerCallError.malformed("\(message.items.count) images") }
+        guard let exporter = ExporterRegistry.exporter(for: ExporterType(message.exporter)) else {
+            throw PeerCallError.malformed("an export of the unknown type \(message.exporter)")
+        }
         let metadata = message.metadata.mapValues { [UInt8]($0) }
         let platforms = try ResultPlatforms(metadata).entries
         let items = try message.items.map { item in
-            ImagePush.Item(
+            ExportRunner.Item(
                 id: item.platform,
                 platform: platforms.first { $0.id == item.platform }?.platform ?? Platform(item.platform) ?? .host,
                 tree: try PeerMessage.input(item.tree),
@@ -118,20 +116,18 @@ package struct ImagePushService: Sendable {
         let session =
             message.hasSession_p
             ? RemoteSession(asker: message.build, coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
-        var request = ImagePush.Request(
-            build: message.build, items: items, attributes: message.attributes,
-            metadata: metadata, isMultiPlatform: message.platforms, session: session)
+        var request = ExportRunner.Request(
+            build: message.build, exporter: exporter, index: Int(message.index), items: items,
+            attributes: message.attributes, metadata: metadata, isMultiPlatform: message.platforms, session: session)
         request.coordinator = PeerID(rawValue: message.coordinator)
-        if !message.exporter.isEmpty { request.exporter = message.exporter }
-        request.index = Int(message.index)
         return request
     }
 
     /// Asks a peer to push, or to send to the client.
     ///
     /// A failure of the export itself is a `BuildError`; any other error means that the peer is lost, or cannot do it.
-    package func push(
-        _ request: ImagePush.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
+    package func export(
+        _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
         // A node that does not know statements would leave them out.
         let isAttested = request.items.contains { !$0.statements.isEmpty }
@@ -154,7 +150,7 @@ package struct ImagePushService: Sendable {
         }
     }
 
-    private func message(_ request: ImagePush.Request) -> Peerbuild_Peer_V1_ExportRequest {
+    private func message(_ request: ExportRunner.Request) -> Peerbuild_Peer_V1_ExportRequest {
         .with {
             $0.build = request.build
             $0.traceparent = BuildScope.traceparent
@@ -162,7 +158,7 @@ package struct ImagePushService: Sendable {
             $0.hasSession_p = request.session != nil
             $0.attributes = request.attributes
             $0.metadata = request.metadata.mapValues { Data($0) }
-            if request.exporter != "image" { $0.exporter = request.exporter }
+            $0.exporter = request.exporter.type.description
             $0.index = UInt32(clamping: request.index)
             $0.platforms = request.isMultiPlatform
             $0.items = request.items.map { item in

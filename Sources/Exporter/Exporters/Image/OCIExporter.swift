@@ -1,15 +1,48 @@
-internal import ImageSource
 internal import Archive
 internal import ContentStore
+internal import GoFormats
+internal import ImageSource
+internal import Interfaces
 internal import OCI
-package import Interfaces
 
-extension ImageExporter {
+/// The `oci` and `docker` exporters: send an image to the client as an OCI layout.
+struct OCIExporter: Exporter {
+    let type: ExporterType
+    /// `context` names the Docker context to load into; only the client reads it.
+    let attributes = ImageWriter.attributes.union(["tar", "context"])
+    let makesImage = true
+
+    var stepName: String { "exporting to \(type) image format" }
+
+    func destination(_ attributes: [String: String]) -> ExportDestination {
+        attributes["tar"].flatMap(GoBool.parse) == false ? .contentStore : .file
+    }
+
+    func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
+        let writer = context.host.imageWriter(for: context.session, progress: context.progress)
+        let image = try await context.host.packing(input.chains, context.progress) {
+            let image = try await writer.assemble(input, kind: type)
+            try await writer.requireAll(image)
+            return image
+        }
+        let client = try context.client()
+        if try input.flag("tar", default: true) {
+            try await client.sendFile(exporter: context.index, metadata: image.response) { sink in
+                try await writer.exportArchive(image, kind: type, to: sink)
+            }
+        } else {
+            try await writer.exportContent(image, to: client.contentStore("export"))
+        }
+        return image.response.merging(input.responseMetadata) { own, _ in own }
+    }
+}
+
+extension ImageWriter {
     private static let pieceBytes = 1 << 20
 
     /// Writes the image as a tar archive in OCI layout; for `.docker` with the `manifest.json` that `docker load` reads.
-    package func exportArchive(
-        _ image: AssembledImage, kind: Kind, to sink: any ByteSink
+    func exportArchive(
+        _ image: AssembledImage, kind: ExporterType, to sink: any ByteSink
     ) async throws {
         try await requireAll(image)
         progress("sending tarball", "", 0, 0, false)
@@ -27,7 +60,7 @@ extension ImageExporter {
 
     /// Writes all blobs into the client's content store (`tar=false`, store `export`); the client makes the layout of
     /// the response's descriptor.
-    package func exportContent(_ image: AssembledImage, to store: any SessionContentStore) async throws {
+    func exportContent(_ image: AssembledImage, to store: any SessionContentStore) async throws {
         try await requireAll(image)
         for (blob, kind) in image.blobs {
             let reader = try content.reader(of: blob.digest)
@@ -46,7 +79,7 @@ extension ImageExporter {
     /// Verifies the image's blobs and fetches those that are missing or damaged, before the first byte goes to the client.
     ///
     /// - Throws: `ExportError.missingBlob` when no peer and no registry has one; `assemble` packs its layer again.
-    package func requireAll(_ image: AssembledImage) async throws {
+    func requireAll(_ image: AssembledImage) async throws {
         let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in
             all.merge(part.origins) { first, _ in first }
         }

@@ -13,13 +13,12 @@ internal import Telemetry
 ///
 /// The same input gives the same digests on every node: times come from the layers, archives are canonical,
 /// compression is deterministic and base layers keep their bytes.
-package struct ImageExporter: Sendable {
-    /// Which form of image is wanted.
-    package enum Kind: String, Sendable {
-        case image
-        case oci
-        case docker
-    }
+package struct ImageWriter: Sendable {
+    /// The attributes that all image exporters support.
+    static let attributes: Set = [
+        "name", "oci-mediatypes", "oci-artifact", "attestation-inline", "source-date-epoch", "compression",
+        "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
+    ]
 
     let content: ContentStore
     let snapshots: SnapshotStore
@@ -51,7 +50,7 @@ package struct ImageExporter: Sendable {
     /// Packs layers and writes configs, manifests and index into the content store.
     ///
     /// Blobs of base layers may still be missing afterwards; writing the image fetches them.
-    package func assemble(_ input: ExportInput, kind: Kind) async throws -> AssembledImage {
+    func assemble(_ input: ExportInput, kind: ExporterType) async throws -> AssembledImage {
         guard !input.items.isEmpty else { throw ExportError.unsupported("there is no result to export as an image") }
         guard kind != .docker || !input.isMultiPlatform else {
             throw ExportError.unsupported(

@@ -1,11 +1,38 @@
-internal import ImageSource
 internal import ContentStore
+internal import ImageSource
+internal import Interfaces
 internal import OCI
 internal import Registry
 
-extension ImageExporter {
+/// The `image` exporter: assembles an image, and pushes it if `push` is set.
+struct ContainerImageExporter: Exporter {
+    let type = ExporterType.image
+    let stepName = "exporting to image"
+    /// `unpack`, `store` and `name-canonical` need an image store. They have no effect, as with buildkitd's OCI worker
+    /// (BuildKit v0.33).
+    let attributes = ImageWriter.attributes.union([
+        "push", "push-by-digest", "registry.insecure", "unpack", "store", "name-canonical",
+    ])
+    let makesImage = true
+
+    func destination(_ attributes: [String: String]) -> ExportDestination { .registry }
+
+    /// Other machines cannot reach a registry on the coordinator's loopback interface.
+    func canRunAtHolder(_ input: ExportInput, sharesLoopback: Bool) throws -> Bool {
+        guard try input.flag("push", default: false) else { return true }
+        return try !input.names().contains { RegistryClient.isLoopback($0.host) } || sharesLoopback
+    }
+
+    func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
+        try await context.host.packing(input.chains, context.progress) {
+            try await context.host.imageWriter(for: context.session, progress: context.progress).exportImage(input)
+        }
+    }
+}
+
+extension ImageWriter {
     /// Runs the exporter `image`: assembles, pushes when the attributes say so, and returns the exporter response.
-    package func exportImage(_ input: ExportInput) async throws -> [String: String] {
+    func exportImage(_ input: ExportInput) async throws -> [String: String] {
         let image = try await assemble(input, kind: .image)
         if try input.flag("push", default: false) {
             guard !image.names.isEmpty else {
@@ -65,12 +92,5 @@ extension ImageExporter {
     private func put(_ manifest: Descriptor, as name: String, to repository: Repository) async throws {
         let bytes = try content.read(manifest.digest)
         try await repository.putManifest(bytes, mediaType: manifest.mediaType, as: name)
-    }
-}
-
-extension ExportInput {
-    /// Whether the export pushes to a registry on this machine's loopback.
-    package func pushesToLoopback() throws -> Bool {
-        try flag("push", default: false) && names().contains { RegistryClient.isLoopback($0.host) }
     }
 }

@@ -2,7 +2,7 @@ internal import ContentStore
 internal import OCI
 internal import Snapshots
 
-extension ImageExporter {
+extension ImageWriter {
     /// Ties the statements of a platform to its image; nil when there are none.
     func attest(
         _ part: AssembledImage.Part, _ item: ExportInput.Item, of input: ExportInput, names: [Reference]
