@@ -44,7 +44,7 @@ package struct RebalancePolicy: Sendable {
             var seen: Set<Digest> = []
             layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
             self.outlook = outlook
-            let pullSeconds = DurationEstimate.clamped(Double(layers.totalBytes) / Placement.linkRateDefault)
+            let pullSeconds = DurationEstimate.clamped(Double(layers.totalBytes) / Placement.assumedLinkRate)
             goesAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
         }
 

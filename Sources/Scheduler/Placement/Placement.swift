@@ -10,10 +10,6 @@ package struct Candidate: Hashable, Sendable {
     package var queued: Int
     /// Bytes of inputs that the node lacks.
     package var bytesToPull: Int64
-    /// Rate from the inputs' holders to the node, in bytes a second.
-    package var linkRate: Double
-    /// Relative speed of the node's processors; 1 is usual.
-    package var speed: Double
     /// Whether it holds all of the segment's primary input.
     package var holdsPrimaryInput: Bool
     /// Whether it has a step in its queue for any free slot that it finds (`RebalancePolicy`).
@@ -27,16 +23,13 @@ package struct Candidate: Hashable, Sendable {
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
-        linkRate: Double = Placement.linkRateDefault, speed: Double = 1, holdsPrimaryInput: Bool = false,
-        seeksSlots: Bool = false
+        holdsPrimaryInput: Bool = false, seeksSlots: Bool = false
     ) {
         self.peer = peer
         self.slots = slots
         self.running = running
         self.queued = queued
         self.bytesToPull = bytesToPull
-        self.linkRate = linkRate
-        self.speed = speed
         self.holdsPrimaryInput = holdsPrimaryInput
         self.seeksSlots = seeksSlots
     }
@@ -44,7 +37,7 @@ package struct Candidate: Hashable, Sendable {
     /// Slots that a step would get at once.
     var freeSlots: Int { queued > 0 ? 0 : max(0, slots - running) }
 
-    var pullSeconds: Double { Double(bytesToPull) / max(1, linkRate) }
+    var pullSeconds: Double { Double(bytesToPull) / Placement.assumedLinkRate }
 
     /// The load that a node offers: steps that still fetch their inputs there count as if they had them.
     package static func load(
@@ -94,10 +87,8 @@ package enum Placement {
     package static let tieSeconds = 0.02
     /// Candidates that are asked for their gossiped load before a segment is placed; nodes with its inputs come on top.
     package static let askedMax = 3
-    /// Assumed for each link, as pulls are not measured: 1 Gbit/s.
-    package static let linkRateDefault = 100_000_000.0
-    /// Assumed for a step that never ran, in seconds.
-    package static let runSecondsDefault = 2.0
+    /// The assumed rate of every link between nodes, in bytes per second (about 1 Gbit/s).
+    package static let assumedLinkRate = DownloadRate.assumed
 
     /// The nodes that are asked for work, as groups: one of a later group only when none of an earlier one takes it.
     package static func groups(_ nodes: [(peer: PeerID, standing: NodeCondition)]) -> [[PeerID]] {
@@ -105,7 +96,7 @@ package enum Placement {
             .filter { !$0.isEmpty }
     }
 
-    /// The score of one candidate for work of `runSeconds` on an idle node of speed 1.
+    /// The score of one candidate for work of `runSeconds` on an idle node.
     package static func rank(_ candidate: Candidate, runSeconds: Double, isSmall: Bool = false) -> RankedCandidate {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
@@ -117,8 +108,8 @@ package enum Placement {
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,
             pullSeconds: candidate.pullSeconds,
-            runSeconds: runSeconds * (1 + contention * share) / max(0.01, candidate.speed),
-            tollSeconds: (isSmall ? smallLinkToll : linkToll) * Double(tolled) / max(1, candidate.linkRate))
+            runSeconds: runSeconds * (1 + contention * share),
+            tollSeconds: (isSmall ? smallLinkToll : linkToll) * Double(tolled) / assumedLinkRate)
     }
 
     /// The candidates, best first; at most `count` of them.
