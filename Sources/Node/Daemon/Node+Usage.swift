@@ -7,7 +7,7 @@ internal import Files
 internal import GitSource
 internal import Gossip
 internal import Coordinator
-internal import Images
+internal import ImageSource
 internal import OCI
 internal import Cluster
 package import Interfaces
@@ -32,9 +32,9 @@ extension Node: LocalCache {
 
     package func diskUsage() async throws -> DiskUsageReport {
         let keepers = try await layerKeepers()
-        let contexts = await home.local.usage()
+        let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
-        let awaited = await home.solver.awaitedHere
+        let awaited = await coordinator.solver.awaitedHere
         // A large store takes a while: nobody else waits for it.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.versions
