@@ -3,6 +3,7 @@ import ClusterModel
 import Logging
 import OCI
 import Interfaces
+import Scheduler
 import Solver
 import Synchronization
 import Testing

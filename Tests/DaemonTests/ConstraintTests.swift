@@ -4,6 +4,7 @@ import Coordinator
 import LLB
 import OCI
 import Interfaces
+import Scheduler
 import Solver
 import Testing
 import Worker

@@ -1,5 +1,6 @@
 import ClusterModel
 import Foundation
+import Scheduler
 import Solver
 import Testing
 

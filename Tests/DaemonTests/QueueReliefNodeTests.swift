@@ -1,6 +1,7 @@
 import Coordinator
 import LLB
 import Interfaces
+import Scheduler
 import Solver
 import Testing
 

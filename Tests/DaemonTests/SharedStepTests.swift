@@ -2,6 +2,7 @@ import Foundation
 import Coordinator
 import LLB
 import Interfaces
+import Scheduler
 import Solver
 import SwiftProtobuf
 import Testing

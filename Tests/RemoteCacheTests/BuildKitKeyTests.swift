@@ -1,6 +1,7 @@
 import Foundation
 import LLB
 import OCI
+import RemoteCache
 import Solver
 import SwiftProtobuf
 import Testing

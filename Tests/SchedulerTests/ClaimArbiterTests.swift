@@ -1,6 +1,7 @@
 import CacheMap
 import ClusterModel
 import OCI
+import Scheduler
 import Solver
 import Testing
 

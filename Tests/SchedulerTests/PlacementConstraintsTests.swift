@@ -1,5 +1,6 @@
 import ClusterModel
 import OCI
+import Scheduler
 import Solver
 import Testing
 

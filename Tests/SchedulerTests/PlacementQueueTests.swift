@@ -1,6 +1,7 @@
 import CacheMap
 import ClusterModel
 import OCI
+import Scheduler
 import Solver
 import Testing
 
@@ -14,12 +15,8 @@ import Testing
     private func request(
         node: PeerID? = nil, excluding excluded: [PeerID] = [], holders: [PeerID] = [], platform: Platform? = nil,
         isCoordinatorOnly: Bool = false
-    ) throws -> PlacementRequest {
-        var builder = GraphBuilder()
-        var world = SolverHarness(seed: 1)
-        try world.request("b", builder.graph(for: builder.run("make", on: builder.source("docker-image://base"))))
-        world.settle()
-        var assignment = try #require(world.runs.last)
+    ) -> PlacementRequest {
+        var assignment = Assignment.example
         let layer = LayerDescriptor(id: Digest.of([1]), bytes: 1_000_000_000)
         assignment.inputs = [Assignment.Input(chain: LayerChain([layer]), holders: holders)]
         assignment.node = node
@@ -61,7 +58,7 @@ import Testing
 
     @Test func `the home node and the three best peers are asked, and the best offer wins`() throws {
         var (queue, orders) = orders(
-            try request(holders: [peer(5)]), (2...6).map { known($0, running: $0 == 6 ? 0 : 2) })
+            request(holders: [peer(5)]), (2...6).map { known($0, running: $0 == 6 ? 0 : 2) })
         let question = try question(orders)
         #expect(question.includesCoordinator && question.peers.count == Placement.askedMax)
         // It holds the input, which takes ten seconds to pull.
@@ -75,7 +72,7 @@ import Testing
     @Test func `among hundreds of idle peers a busy holder is asked, and then the node that got a sibling`() throws {
         var peers = (2...300).map { known($0) }
         (peers[200].running, peers[200].queued) = (2, 500)
-        let (holder, step) = (peers[200].peer, try request(holders: [peers[200].peer]))
+        let (holder, step) = (peers[200].peer, request(holders: [peers[200].peer]))
         var (queue, orders) = orders(step, peers)
         let first = try question(orders).peers
         #expect(first.count == Placement.askedMax + 1 && first.last == holder)
@@ -96,7 +93,7 @@ import Testing
         func place(
             _ name: String, build: String = "b", mount: String = "m", excluding: [PeerID] = [], idle: UInt64
         ) throws -> String {
-            var step = try request(excluding: excluding)
+            var step = request(excluding: excluding)
             (step.assignment.vertex.salt, step.sharedMounts, step.step) = (name, [mount], SlotRequest(build: build))
             count += 1
             _ = queue.handle(.requested(placement(count), step))
@@ -111,14 +108,14 @@ import Testing
         #expect(try place("with another mount", mount: "n", idle: 3) == "3")
         #expect(try place("failed there", excluding: [peer(2)], idle: 3) == "3")
         for name in ["first", "second", "failed there"] {
-            queue.releaseMounts(of: VertexID(digest: try request().assignment.vertex.digest, salt: name))
+            queue.releaseMounts(of: VertexID(digest: request().assignment.vertex.digest, salt: name))
         }
         #expect(try place("later", idle: 1) == "1")
     }
 
     @Test func `segments are placed one at a time, and what was given away counts as load`() throws {
-        var (queue, _) = orders(try request(), [known(2)])
-        #expect(queue.handle(.requested(placement(2), try request())) == [])
+        var (queue, _) = orders(request(), [known(2)])
+        #expect(queue.handle(.requested(placement(2), request())) == [])
         let effects = queue.handle(.offered(placement(1), [offer(1, running: 2), offer(2)]))
         #expect(effects.map(\.placement) == [placement(1), placement(2)])
         #expect(effects.last?.order == .survey)
@@ -130,7 +127,7 @@ import Testing
     }
 
     @Test func `a segment stays where it began, unless that node failed it or is gone`() throws {
-        let stays = orders(try request(node: peer(2)), [known(2), known(3)]).1
+        let stays = orders(request(node: peer(2)), [known(2), known(3)]).1
         #expect(stays == [.settle(PlacementDecision(node: peer(2)))])
         for request in try [request(node: peer(2), excluding: [peer(2)]), request(node: peer(4))] {
             _ = try question(orders(request, [known(2), known(3)]).1)
@@ -138,7 +135,7 @@ import Testing
     }
 
     @Test func `strained nodes are asked when no well one offers, and the best silent one is tried last`() throws {
-        var (queue, first) = orders(try request(excluding: [Self.coordinator]), [known(2, .strained), known(3)])
+        var (queue, first) = orders(request(excluding: [Self.coordinator]), [known(2, .strained), known(3)])
         #expect(try question(first).peers == [peer(3)])
         let second = queue.handle(.offered(placement(1), [])).map(\.order)
         #expect(try question(second).peers == [peer(2)])
@@ -150,7 +147,7 @@ import Testing
         suspect.isSuspect = true
         var other = known(4)
         other.platforms = [Platform(os: "linux", architecture: "arm64")]
-        let wanted = try request(platform: Platform(os: "linux", architecture: "amd64"))
+        let wanted = request(platform: Platform(os: "linux", architecture: "amd64"))
         var coordinator = emulator(at: Self.coordinator)
         coordinator.capabilities = NodeCapabilities(emulators: ["amd64"])
         let question = try question(orders(wanted, coordinator: coordinator, [known(2, .draining), suspect, other]).1)
@@ -161,7 +158,7 @@ import Testing
     }
 
     @Test func `a segment leaves a home that drains`() throws {
-        let asked = try question(orders(try request(node: Self.coordinator), coordinator: known(1, .draining), [known(2)]).1)
+        let asked = try question(orders(request(node: Self.coordinator), coordinator: known(1, .draining), [known(2)]).1)
         #expect(!asked.includesCoordinator && asked.peers == [peer(2)])
     }
 
@@ -170,19 +167,19 @@ import Testing
     }
 
     @Test func `when all nodes have failed a vertex there is no decision`() throws {
-        let orders = orders(try request(excluding: [Self.coordinator, peer(2)]), [known(2)]).1
+        let orders = orders(request(excluding: [Self.coordinator, peer(2)]), [known(2)]).1
         #expect(orders == [.settle(nil)])
     }
 
     @Test func `work that stays at home needs no question`() throws {
-        let wanted = try request(node: peer(2), isCoordinatorOnly: true)
+        let wanted = request(node: peer(2), isCoordinatorOnly: true)
         let first = orders(wanted, coordinator: known(1, .draining), [known(2)]).1
         #expect(first == [.settle(PlacementDecision(node: Self.coordinator, constraints: wanted.constraints))])
-        #expect(orders(try request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.settle(nil)])
+        #expect(orders(request(excluding: [Self.coordinator], isCoordinatorOnly: true), [known(2)]).1 == [.settle(nil)])
     }
 
     @Test func `a suspect node is asked when it is the only one that qualifies`() throws {
-        var wanted = try request()
+        var wanted = request()
         wanted.constraints.labels = [try #require(LabelConstraint(flag: "gpu=yes"))]
         var suspect = known(3)
         (suspect.isSuspect, suspect.labels) = (true, ["gpu": "yes"])
@@ -205,7 +202,7 @@ import Testing
             return node
         }
         // The segment began on some node, which may not suit this step.
-        var wanted = try request(node: peer(1 + random.next() % 6), platform: foreign)
+        var wanted = request(node: peer(1 + random.next() % 6), platform: foreign)
         wanted.constraints.entitlements = ["security.insecure"]
         wanted.constraints.labels = [try #require(LabelConstraint(flag: "zone!=a"))]
         let allowed = nodes.filter { $0.labels["zone"] == "b" && !$0.capabilities.entitlements.isEmpty }

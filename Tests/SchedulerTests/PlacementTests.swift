@@ -1,5 +1,6 @@
 import ClusterModel
 import OCI
+import Scheduler
 import Solver
 import Testing
 
@@ -12,7 +13,7 @@ import Testing
     ) -> Candidate {
         Candidate(
             peer: PeerID(rawValue: id), slots: slots, running: running, queued: queued, bytesToPull: pull,
-            linkRate: Placement.linkRateDefault, holdsPrimaryInput: holds)
+            holdsPrimaryInput: holds)
     }
 
     private func best(_ candidates: [Candidate], seconds: Double = 2) -> UInt64? {
@@ -62,7 +63,7 @@ import Testing
     @Test func `run times are learned by coarse name`() {
         var estimates = RunTimeEstimates()
         #expect(RunTimeEstimates.coarse("RUN make -j8  all") == RunTimeEstimates.coarse("RUN make -j16 all"))
-        #expect(estimates.expected("x") == Placement.runSecondsDefault)
+        #expect(estimates.expected("x") == DurationEstimate.defaultSeconds)
         estimates.record("x", seconds: 10)
         estimates.record("x", seconds: 20)
         #expect(abs(estimates.expected("x") - 13) < 0.001)
@@ -70,6 +71,6 @@ import Testing
         for seconds in [Double.nan, .infinity, -1] { estimates.record("x", seconds: seconds) }
         estimates.record("y", seconds: .nan)
         #expect(abs(estimates.expected("x") - 13) < 0.001)
-        #expect(estimates.expected("y") == Placement.runSecondsDefault)
+        #expect(estimates.expected("y") == DurationEstimate.defaultSeconds)
     }
 }

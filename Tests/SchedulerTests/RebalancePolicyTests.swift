@@ -1,5 +1,6 @@
 import ClusterModel
 import OCI
+import Scheduler
 import Solver
 import Testing
 
@@ -68,12 +69,8 @@ import Testing
         #expect(round([waiting], peers, after: 4) == [1: peer(4)])
     }
 
-    @Test func `a home shuns a named node that it did not take, and a step that keeps coming back has to stay`() throws
-    {
-        var (builder, world) = (GraphBuilder(), SolverHarness(seed: 1))
-        try world.request("b", builder.graph(for: builder.source("docker-image://base")))
-        world.settle()
-        var moves = StepMoves(PlacementRequest(assignment: try #require(world.runs.last), segment: []))
+    @Test func `a home shuns a named node that it did not take, and a step that keeps coming back has to stay`() {
+        var moves = StepMoves(PlacementRequest(assignment: .example, segment: []))
         var shunned = [moves.placed(on: peer(1))]
         while shunned.last != .some(nil), moves.givenBack(for: peer(2)) { shunned.append(moves.placed(on: peer(1))) }
         #expect(shunned.prefix(2) == [[], [peer(2)]] && shunned.count == StepMoves.movesMax + 1)

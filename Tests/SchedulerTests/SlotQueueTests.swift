@@ -1,4 +1,5 @@
 import ClusterModel
+import Scheduler
 import Testing
 
 @testable import Solver

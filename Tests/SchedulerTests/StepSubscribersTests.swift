@@ -1,4 +1,5 @@
 import ClusterModel
+import Scheduler
 import Solver
 import Testing
 

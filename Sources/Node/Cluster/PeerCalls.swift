@@ -3,6 +3,7 @@ package import ClusterModel
 internal import Foundation
 package import Logging
 package import OCI
+package import Scheduler
 package import Solver
 internal import SwiftProtobuf
 internal import Tasks

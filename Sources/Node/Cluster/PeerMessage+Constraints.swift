@@ -1,5 +1,6 @@
 internal import OCI
-package import Solver
+package import Scheduler
+internal import Solver
 
 extension PeerMessage {
     /// Encodes the requirements that concern a peer; excluded nodes travel in the request itself.

@@ -14,6 +14,7 @@ internal import OCI
 internal import Interfaces
 internal import CacheRecords
 internal import Registry
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import Synchronization

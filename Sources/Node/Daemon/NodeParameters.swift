@@ -9,6 +9,7 @@ internal import History
 package import OCI
 package import Interfaces
 package import Registry
+internal import Scheduler
 package import Sodium
 internal import Solver
 package import Telemetry

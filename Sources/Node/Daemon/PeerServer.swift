@@ -10,6 +10,7 @@ internal import Logging
 internal import OCI
 internal import Cluster
 internal import Interfaces
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
@@ -166,7 +167,6 @@ struct PeerServer: Sendable {
             $0.draining = cluster.isDraining
             $0.missingBytes = missing.totalBytes
             $0.holdsPrimary = holdsPrimary
-            $0.speed = 1
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
         var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))

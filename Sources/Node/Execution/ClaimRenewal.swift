@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Gossip
 internal import Cluster
 internal import Interfaces
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 

@@ -3,6 +3,7 @@ package import ClusterModel
 internal import Foundation
 internal import OCI
 internal import Cluster
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 

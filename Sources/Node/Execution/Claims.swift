@@ -5,6 +5,7 @@ internal import Gossip
 internal import Logging
 internal import OCI
 internal import Cluster
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Tasks

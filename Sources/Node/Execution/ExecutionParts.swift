@@ -7,6 +7,7 @@ package import Logging
 package import Cluster
 package import Interfaces
 package import Registry
+internal import Scheduler
 internal import Solver
 package import Worker
 

@@ -5,6 +5,7 @@ internal import LLB
 internal import OCI
 package import Cluster
 package import Interfaces
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Telemetry

@@ -1,6 +1,7 @@
 package import CacheMap
 internal import ClusterModel
 package import Interfaces
+internal import Scheduler
 package import Solver
 
 /// Results that caches outside the cluster have.

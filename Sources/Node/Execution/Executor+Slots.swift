@@ -2,6 +2,7 @@ internal import LLB
 internal import Logging
 internal import Cluster
 internal import Interfaces
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Telemetry

@@ -9,6 +9,7 @@ internal import OCI
 internal import Cluster
 internal import Interfaces
 internal import CacheRecords
+internal import Scheduler
 internal import Solver
 internal import Telemetry
 package import Worker

@@ -1,7 +1,8 @@
 package import ClusterModel
 internal import LLB
 internal import OCI
-package import Solver
+package import Scheduler
+internal import Solver
 internal import Synchronization
 package import Worker
 

@@ -1,6 +1,7 @@
 internal import GarbageCollection
 package import LLB
 internal import OCI
+internal import Scheduler
 package import Solver
 
 extension PlacementConstraints {

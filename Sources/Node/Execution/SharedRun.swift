@@ -1,6 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
 internal import Interfaces
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 

@@ -4,6 +4,7 @@ package import LLB
 internal import OCI
 package import Cluster
 package import Interfaces
+internal import Scheduler
 package import Solver
 
 /// One vertex to run on this node, for whoever asked.

@@ -2,6 +2,7 @@ package import ClusterModel
 internal import LLB
 internal import OCI
 internal import Interfaces
+package import Scheduler
 package import Solver
 internal import Synchronization
 

@@ -1,6 +1,7 @@
 package import CacheMap
 package import ClusterModel
 internal import OCI
+package import Solver
 
 /// Who asks for the right to execute a key: one claim of one node, alive as long as its stream.
 package struct ClaimID: Hashable, Sendable, Comparable {

@@ -1,4 +1,5 @@
 package import ClusterModel
+package import Solver
 
 /// How an executor comes to the result of a step: by its own record, by another node's run, or by a run of its own.
 ///

@@ -1,3 +1,5 @@
+internal import Solver
+
 /// What steps took before, by coarse name: an exponentially weighted mean, so that it follows change.
 package struct RunTimeEstimates: Sendable {
     /// Weight of the newest measurement.
@@ -26,7 +28,7 @@ package struct RunTimeEstimates: Sendable {
     }
 
     /// The expected time of a step; the default for one that never ran.
-    package func expected(_ name: String) -> Double { known(name) ?? Placement.runSecondsDefault }
+    package func expected(_ name: String) -> Double { known(name) ?? DurationEstimate.defaultSeconds }
 
     /// The expected time of a step that has run; nil for others.
     package func known(_ name: String) -> Double? { seconds[name] }

@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import OCI
+internal import Solver
 
 /// The nodes to which a home has lately sent the first step of a segment, by the step's primary input.
 ///

@@ -1,4 +1,5 @@
 internal import ClusterModel
+package import Solver
 internal import SourcePolicies
 
 /// A condition on a node's id or on one of its labels, with the semantics of containerd's filters.

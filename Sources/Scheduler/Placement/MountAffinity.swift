@@ -1,6 +1,7 @@
 internal import ClusterModel
 package import LLB
 internal import OCI
+internal import Solver
 
 /// Keeps the concurrent steps of one build that have a `shared` cache mount in common on one node.
 ///

@@ -1,5 +1,6 @@
 package import ClusterModel
 package import OCI
+internal import Solver
 
 /// A node that could run a segment, with what it said of itself when it was asked.
 package struct Candidate: Hashable, Sendable {

@@ -1,6 +1,7 @@
 package import ClusterModel
 package import LLB
 package import OCI
+package import Solver
 
 /// The number of one search for a node; later ones have higher numbers.
 package struct PlacementID: Hashable, Sendable, Comparable {

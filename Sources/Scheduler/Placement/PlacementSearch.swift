@@ -1,6 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
 internal import OCI
+internal import Solver
 
 /// The choice of a node for one segment: which nodes to ask, in which order, and whose offer wins.
 struct PlacementSearch: Sendable {
@@ -162,7 +163,7 @@ extension Candidate {
         candidate.queued = max(queued, given - slots)
         let unseen = candidate.running + candidate.queued - running - queued
         candidate.waitSeconds = waitSeconds.map {
-            $0 + Double(unseen) * Placement.runSecondsDefault / Double(max(1, slots))
+            $0 + Double(unseen) * DurationEstimate.defaultSeconds / Double(max(1, slots))
         }
         return candidate
     }

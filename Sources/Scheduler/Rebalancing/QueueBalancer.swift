@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Solver
 
 /// Evens out the queues of a cluster without a free slot: says which step asks where for its wait, and whether it moves.
 ///

@@ -1,5 +1,6 @@
 package import ClusterModel
 internal import OCI
+package import Solver
 
 /// Finds free slots on other nodes for the steps that wait in one node's queue.
 ///

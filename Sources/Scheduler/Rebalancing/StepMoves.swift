@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import Solver
 
 /// A home's side of `RebalancePolicy`: where a step goes that a node gave back from its queue, and when it has to stay.
 package struct StepMoves: Sendable {

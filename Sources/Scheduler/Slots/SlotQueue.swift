@@ -1,4 +1,5 @@
 package import ClusterModel
+package import Solver
 
 /// Decides which waiting step of a node starts next.
 ///
@@ -168,7 +169,7 @@ package struct SlotQueue: Sendable {
         var rests = running.values.map { other in
             let (expected, run) = (other.request.outlook?.seconds ?? 0, (now - other.since).inSeconds)
             // A step that is overdue may go on for long.
-            return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : Placement.runSecondsDefault)
+            return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : DurationEstimate.defaultSeconds)
         }
         rests += repeatElement(0, count: max(0, slots - rests.count))
         rests.sort()

@@ -1,3 +1,5 @@
+package import Solver
+
 /// How urgent a build is: its steps go before all waiting steps of less urgent builds.
 package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
     case low = -1

@@ -1,3 +1,5 @@
+internal import Solver
+
 /// The priorities and outlooks of the steps in a `SlotQueue`, the longest step first.
 ///
 /// Peers ask a busy node for its wait several times a second: these are plain numbers, which need no sorting then.
@@ -36,5 +38,5 @@ struct WaitingOutlooks: Sendable {
         return rests[0]
     }
 
-    private static func seconds(_ outlook: DurationEstimate?) -> Double { outlook?.seconds ?? Placement.runSecondsDefault }
+    private static func seconds(_ outlook: DurationEstimate?) -> Double { outlook?.seconds ?? DurationEstimate.defaultSeconds }
 }

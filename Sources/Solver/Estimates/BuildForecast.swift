@@ -46,7 +46,7 @@ struct BuildForecast: Sendable {
         return DurationEstimate(
             seconds: step.seconds ?? DurationEstimate.unseenSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
-            isSmall: knownSeconds + Double(unseen) * Placement.runSecondsDefault <= DurationEstimate.smallSecondsMax)
+            isSmall: knownSeconds + Double(unseen) * DurationEstimate.defaultSeconds <= DurationEstimate.smallSecondsMax)
     }
 
     private mutating func set(_ id: VertexID, _ step: Step) {

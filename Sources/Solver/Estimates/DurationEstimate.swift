@@ -6,8 +6,10 @@ package struct DurationEstimate: Hashable, Sendable {
     package static let secondsMax = 604_800.0
     /// A step that the home has not seen counts so long in a chain: it may be long, and then it has to begin early.
     static let unseenSeconds = 50.0
-    /// A build is small up to this much work, with `Placement.runSecondsDefault` for each step that is new.
-    static let smallSecondsMax = 10.0
+    /// A build is small up to this much work, with `DurationEstimate.defaultSeconds` for each step that is new.
+    package static let smallSecondsMax = 10.0
+    /// The run time assumed for a step that has never run.
+    package static let defaultSeconds = 2.0
 
     /// The step itself.
     package let seconds: Double
@@ -32,5 +34,5 @@ package struct DurationEstimate: Hashable, Sendable {
     package static func clamped(_ seconds: Double) -> Double { seconds > 0 ? min(seconds, secondsMax) : 0 }
 
     /// Of two waiting steps the one with more starts first, as a rule.
-    var urgency: Double { isSmall ? .infinity : chainSeconds }
+    package var urgency: Double { isSmall ? .infinity : chainSeconds }
 }

@@ -1,6 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
 internal import OCI
+internal import Scheduler
 internal import Solver
 
 /// The invariants of simulated builds; it sees all nodes as they are, and each violation begins with its invariant's name.

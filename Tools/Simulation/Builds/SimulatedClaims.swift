@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
+internal import Scheduler
 internal import Solver
 
 /// A node as an arbiter: it stands in for `ClaimServer`.

@@ -2,6 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 
 /// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `SchedulerShell`, `StepTimes` and `Dispatcher`.

@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
+internal import Scheduler
 internal import Solver
 
 /// A vertex that a home gave to a node.

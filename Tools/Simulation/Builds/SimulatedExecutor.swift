@@ -1,6 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
 internal import OCI
+internal import Scheduler
 internal import Solver
 
 /// What a node does with a vertex: own record, claim, inputs, slot, run, record.

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Scheduler
 internal import Solver
 
 /// A node of simulated builds: its parts, and the cluster as it sees it.

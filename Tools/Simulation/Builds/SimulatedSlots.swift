@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Scheduler
 internal import Solver
 
 /// The slots of a node and its queue: it stands in for `Slots`, `WaitingSteps` and `Rebalancer`.

@@ -1,5 +1,6 @@
 internal import LLB
 internal import OCI
+internal import Solver
 
 extension BuildKitKey {
     init(_ exec: Pb_ExecOp, platform: Platform, inputs count: Int) {

@@ -1,5 +1,6 @@
 internal import LLB
 internal import OCI
+internal import Solver
 
 extension BuildKitKey {
     init(_ file: Pb_FileOp, inputs count: Int) {

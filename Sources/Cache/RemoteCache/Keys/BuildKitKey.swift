@@ -1,5 +1,6 @@
 package import LLB
 package import OCI
+package import Solver
 
 /// What BuildKit knows an operation by: the part of its cache key that does not come from the inputs.
 ///

@@ -6,6 +6,7 @@ internal import OCI
 internal import Cluster
 package import Interfaces
 internal import Provenance
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Telemetry

@@ -1,4 +1,5 @@
 internal import Interfaces
+internal import Scheduler
 internal import Solver
 
 /// The priority, the limits and the constraints that a client gives its build; none is part of a cache key.

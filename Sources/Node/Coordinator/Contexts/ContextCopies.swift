@@ -5,6 +5,7 @@ package import Logging
 internal import OCI
 package import Cluster
 internal import Interfaces
+internal import Scheduler
 package import Snapshots
 internal import Solver
 internal import Synchronization

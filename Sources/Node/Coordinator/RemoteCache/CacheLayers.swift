@@ -4,6 +4,7 @@ internal import Logging
 internal import OCI
 internal import Cluster
 internal import Interfaces
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 

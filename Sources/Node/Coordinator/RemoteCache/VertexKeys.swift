@@ -6,6 +6,7 @@ internal import LLB
 internal import OCI
 internal import Cluster
 internal import Interfaces
+internal import RemoteCache
 internal import Snapshots
 internal import Solver
 internal import Tasks

@@ -1,5 +1,6 @@
 internal import Execution
 internal import LLB
+internal import Scheduler
 internal import Solver
 
 /// Bounds the vertices that a home gives to nodes at once, in all and for each build.

@@ -5,6 +5,7 @@ internal import LLB
 internal import OCI
 internal import Cluster
 internal import Registry
+internal import Scheduler
 internal import Solver
 
 /// The placement constraints of a vertex.

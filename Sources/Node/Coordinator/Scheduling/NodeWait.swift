@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Gossip
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 

@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Execution
 internal import Gossip
 internal import Cluster
+internal import Scheduler
 internal import Solver
 
 /// Looks for free slots elsewhere while steps wait in this node's queue: carries out what `RebalancePolicy` decides.

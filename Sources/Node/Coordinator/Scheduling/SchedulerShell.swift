@@ -4,6 +4,7 @@ internal import Gossip
 internal import LLB
 internal import OCI
 internal import Cluster
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 
@@ -203,7 +204,7 @@ actor SchedulerShell {
         else { return nil }
         var candidate = Candidate(
             peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
-            bytesToPull: max(0, offer.missingBytes), speed: offer.speed > 0 ? offer.speed : 1,
+            bytesToPull: max(0, offer.missingBytes),
             holdsPrimaryInput: offer.holdsPrimary, seeksSlots: offer.seeksSlots)
         candidate.lendsSlot = offer.lendsSlot
         if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }

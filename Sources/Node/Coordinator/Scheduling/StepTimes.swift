@@ -3,6 +3,7 @@ internal import Gossip
 internal import LLB
 internal import OCI
 internal import Cluster
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 

@@ -6,6 +6,7 @@ internal import Logging
 internal import OCI
 internal import Cluster
 internal import Interfaces
+internal import Scheduler
 internal import Solver
 internal import Telemetry
 

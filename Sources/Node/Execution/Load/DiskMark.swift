@@ -1,5 +1,6 @@
 package import Gossip
-package import Solver
+package import Scheduler
+internal import Solver
 
 /// Whether a disk is low, with two marks, so that one that hovers at a mark is not a change of class again and again.
 package struct DiskMark: Hashable, Sendable {

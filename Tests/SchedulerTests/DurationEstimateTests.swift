@@ -1,6 +1,7 @@
 import ClusterModel
 import LLB
 import OCI
+import Scheduler
 import Solver
 import Testing
 
@@ -19,21 +20,6 @@ import Testing
             order.append(ticket)
         }
         return Array(order.dropFirst())
-    }
-
-    @Test func `a chain counts from its step to the end of the build, and a new step counts as long`() throws {
-        var (builder, world) = (GraphBuilder(), SolverHarness(seed: 1))
-        let first = builder.run("first", on: builder.source("docker-image://base"))
-        let (known, new) = (builder.run("known", on: first), builder.run("new", on: first))
-        world.held = ["first"]
-        try world.request("b", builder.graph(for: builder.copy("/a", from: known, onto: new)))
-        world.send(.expected(build: "b", [first.vertex: 1, known.vertex: 5]))
-        let id = VertexID(digest: first.vertex)
-        #expect(
-            world.solver.outlook(of: id) == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
-        // A keeper answers.
-        world.send(.expected(build: "b", [new.vertex: 8]))
-        #expect(world.solver.outlook(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
     }
 
     @Test func `small builds go first and long chains next, and neither passes others for ever`() {
