@@ -7,10 +7,11 @@ import RegistryFixtures
 import Sodium
 import Testing
 
-@testable import Execution
+@testable import ClusterCache
 @testable import Coordinator
 @testable import ImageSource
 @testable import Daemon
+@testable import ImageSource
 
 @Suite(.serialized) struct `An image that all nodes want at once` {
     private static let layers = 5
