@@ -129,7 +129,7 @@ import Testing
     @Test func `a segment stays where it began, unless that node failed it or is gone`() throws {
         let stays = orders(request(node: peer(2)), [known(2), known(3)]).1
         #expect(stays == [.settle(PlacementDecision(node: peer(2)))])
-        for request in try [request(node: peer(2), excluding: [peer(2)]), request(node: peer(4))] {
+        for request in [request(node: peer(2), excluding: [peer(2)]), request(node: peer(4))] {
             _ = try question(orders(request, [known(2), known(3)]).1)
         }
     }

@@ -1,4 +1,5 @@
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 package import DashboardModel
 internal import DockerfileFrontend

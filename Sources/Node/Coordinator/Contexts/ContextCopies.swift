@@ -1,7 +1,7 @@
 package import Cluster
 package import ClusterCache
 package import ClusterModel
-package import Execution
+internal import Execution
 internal import Gossip
 internal import Interfaces
 package import Logging

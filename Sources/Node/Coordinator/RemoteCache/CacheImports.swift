@@ -2,6 +2,7 @@ internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import ImageSource
 internal import Interfaces
 internal import OCI

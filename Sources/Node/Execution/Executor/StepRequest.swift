@@ -4,7 +4,7 @@ package import ClusterModel
 package import Interfaces
 package import LLB
 internal import OCI
-internal import Scheduler
+package import Scheduler
 package import Solver
 internal import Synchronization
 

@@ -1,6 +1,7 @@
 internal import Glibc
 package import Gossip
-package import Solver
+package import Scheduler
+internal import Solver
 
 /// What a load record says of the machine that a node runs on.
 package struct MachineSample: Hashable, Sendable {
