@@ -1,7 +1,7 @@
 internal import ClusterModel
 internal import Interfaces
 package import Scheduler
-internal import Solver
+package import Solver
 internal import Synchronization
 
 /// The right to do one kind of work, such as to run steps, a bounded number at a time: carries out what `SlotQueue` decides.
