@@ -11,6 +11,7 @@ internal import History
 internal import Interfaces
 internal import Logging
 internal import OCI
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
@@ -169,7 +170,6 @@ struct PeerServer: Sendable {
             $0.draining = cluster.isDraining
             $0.missingBytes = missing.totalBytes
             $0.holdsPrimary = holdsPrimary
-            $0.speed = 1
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
         var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))

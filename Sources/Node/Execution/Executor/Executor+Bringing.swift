@@ -2,6 +2,7 @@ package import CacheMap
 package import ClusterCache
 internal import ClusterModel
 package import Interfaces
+internal import Scheduler
 package import Solver
 
 /// Results that caches outside the cluster have.

@@ -3,6 +3,7 @@ internal import ClusterCache
 internal import Interfaces
 internal import LLB
 internal import Logging
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Telemetry

@@ -6,6 +6,7 @@ internal import Foundation
 package import Interfaces
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
