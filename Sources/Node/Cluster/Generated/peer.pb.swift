@@ -541,8 +541,6 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
 
   package var holdsPrimary: Bool = false
 
-  package var speed: Double = 0
-
   /// It asks other nodes for free slots itself, and has a step for any that it finds.
   package var seeksSlots: Bool = false
 
@@ -2648,7 +2646,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{1}speed\0\u{4}5seeks_slots\0\u{4}\u{a}lends_slot\0\u{4}\u{1e}wait_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6seeks_slots\0\u{4}\u{a}lends_slot\0\u{4}\u{1e}wait_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2662,7 +2660,6 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 4: try { try decoder.decodeSingularBoolField(value: &self.draining) }()
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.missingBytes) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.holdsPrimary) }()
-      case 7: try { try decoder.decodeSingularDoubleField(value: &self.speed) }()
       case 60: try { try decoder.decodeSingularBoolField(value: &self.seeksSlots) }()
       case 70: try { try decoder.decodeSingularBoolField(value: &self.lendsSlot) }()
       case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
@@ -2694,9 +2691,6 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.holdsPrimary != false {
       try visitor.visitSingularBoolField(value: self.holdsPrimary, fieldNumber: 6)
     }
-    if self.speed.bitPattern != 0 {
-      try visitor.visitSingularDoubleField(value: self.speed, fieldNumber: 7)
-    }
     if self.seeksSlots != false {
       try visitor.visitSingularBoolField(value: self.seeksSlots, fieldNumber: 60)
     }
@@ -2716,7 +2710,6 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.draining != rhs.draining {return false}
     if lhs.missingBytes != rhs.missingBytes {return false}
     if lhs.holdsPrimary != rhs.holdsPrimary {return false}
-    if lhs.speed != rhs.speed {return false}
     if lhs.seeksSlots != rhs.seeksSlots {return false}
     if lhs.lendsSlot != rhs.lendsSlot {return false}
     if lhs._waitSeconds != rhs._waitSeconds {return false}
