@@ -1,6 +1,7 @@
 internal import GoFormats
 package import LLB
 internal import OCI
+internal import Scheduler
 package import Solver
 
 extension PlacementConstraints {

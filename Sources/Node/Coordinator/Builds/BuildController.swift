@@ -6,6 +6,7 @@ internal import DockerfileFrontend
 package import Interfaces
 internal import OCI
 internal import Provenance
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Telemetry

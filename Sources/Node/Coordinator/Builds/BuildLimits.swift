@@ -1,5 +1,6 @@
 internal import GoFormats
 internal import Interfaces
+internal import Scheduler
 internal import Solver
 
 /// The priority, the limits and the constraints that a client gives its build; none is part of a cache key.

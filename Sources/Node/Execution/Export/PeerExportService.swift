@@ -1,0 +1,220 @@
+internal import Cluster
+internal import ClusterCache
+package import ClusterModel
+internal import Exporters
+internal import Foundation
+package import Interfaces
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+internal import Telemetry
+
+/// Both sides of "export": a home node has a result pushed by the node that holds it.
+package struct PeerExportService: Sendable {
+    private static let itemsMax = 64
+    /// Progress that may wait for a slow home node; older progress is dropped, as newer replaces it.
+    private static let eventsMax = 256
+
+    package let runner: ExportRunner
+    let dialer: any PeerDialer
+    let trees: (any TreeSender)?
+
+    /// Exports for the home node that opened the stream, and stops when that ends it.
+    package func serve(_ stream: any PeerStream) async throws {
+        let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
+        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+            try await serve(try Self.request(message, dialer), on: stream)
+        }
+    }
+
+    private func serve(_ request: ExportRunner.Request, on stream: any PeerStream) async throws {
+        let (events, continuation) = AsyncStream.makeStream(
+            of: Peerbuild_Peer_V1_ExportEvent.self, bufferingPolicy: .bufferingNewest(Self.eventsMax))
+        try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExportEvent?.self) { group in
+            group.addTask {
+                defer { continuation.finish() }
+                return await result(of: request) { id, name, current, total, done in
+                    continuation.yield(
+                        .with {
+                            $0.progress.id = id
+                            $0.progress.name = name
+                            $0.progress.current = current
+                            $0.progress.total = total
+                            $0.progress.done = done
+                        })
+                }
+            }
+            group.addTask {
+                for await event in events { try await stream.send(event) }
+                return nil
+            }
+            group.addTask {
+                while try await stream.receive() != nil {}
+                throw CancellationError()
+            }
+            // The export and the sender of its progress; the third waits for the home node's word.
+            var last: Peerbuild_Peer_V1_ExportEvent?
+            for _ in 0..<2 {
+                if let event = try await group.next(), let event { last = event }
+            }
+            if let last { try await stream.send(last) }
+            await stream.finish()
+            group.cancelAll()
+        }
+    }
+
+    private func result(
+        of request: ExportRunner.Request, progress: @escaping OperationContext.Progress
+    ) async -> Peerbuild_Peer_V1_ExportEvent {
+        do {
+            let outcome = try await Span.around("export from a holder") { try await export(request, progress) }
+            return .with {
+                $0.done.response = outcome.response
+                PeerMessage.set(outcome.moved, in: &$0.done)
+            }
+        } catch {
+            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", blame: FailureCause(of: error))) }
+        }
+    }
+
+    private func export(
+        _ request: ExportRunner.Request, _ progress: @escaping OperationContext.Progress
+    ) async throws -> (response: [String: String], moved: MovedBytes) {
+        for draft in request.items.flatMap(\.statements) {
+            guard try await runner.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
+                throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
+            }
+        }
+        var request = request
+        if request.exporter.destination(request.attributes) != .registry {
+            guard let trees, let coordinator = request.coordinator else {
+                throw PeerCallError.malformed("an export of type \(request.exporter.type), which this node cannot send")
+            }
+            request.session = RemoteClient(build: request.build, coordinator: coordinator, dialer: dialer, trees: trees)
+        }
+        return try await TransferTally.counting { try await runner.run(request, progress: progress) }
+    }
+
+    private static func request(
+        _ message: Peerbuild_Peer_V1_ExportRequest, _ dialer: any PeerDialer
+    ) throws -> ExportRunner.Request {
+        guard message.items.count <= itemsMax else { throw PeerCallError.malformed("\(message.items.count) images") }
+        guard let exporter = ExporterRegistry.exporter(for: ExporterType(message.exporter)) else {
+            throw PeerCallError.malformed("an export of the unknown type \(message.exporter)")
+        }
+        let metadata = message.metadata.mapValues { [UInt8]($0) }
+        let platforms = try ResultPlatforms(metadata).entries
+        let items = try message.items.map { item in
+            ExportRunner.Item(
+                id: item.platform,
+                platform: platforms.first { $0.id == item.platform }?.platform ?? Platform(item.platform) ?? .host,
+                tree: try PeerMessage.input(item.tree),
+                config: item.config.isEmpty ? nil : [UInt8](item.config),
+                baseConfig: item.baseConfig.isEmpty ? nil : [UInt8](item.baseConfig),
+                statements: try PeerMessage.statements(item.statements))
+        }
+        let session =
+            message.hasSession_p
+            ? RemoteSession(asker: message.build, coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
+        var request = ExportRunner.Request(
+            build: message.build, exporter: exporter, index: Int(message.index), items: items,
+            attributes: message.attributes, metadata: metadata, isMultiPlatform: message.platforms, session: session)
+        request.coordinator = PeerID(rawValue: message.coordinator)
+        return request
+    }
+
+    /// Asks a peer to push, or to send to the client.
+    ///
+    /// A failure of the export itself is a `BuildError`; any other error means that the peer is lost, or cannot do it.
+    package func export(
+        _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
+    ) async throws -> (response: [String: String], moved: MovedBytes) {
+        // A node that does not know statements would leave them out.
+        let isAttested = request.items.contains { !$0.statements.isEmpty }
+        let stream = try await dialer.open(isAttested ? .attestedExport : .export, to: peer)
+        return try await withTaskCancellationHandler {
+            defer { stream.reset() }
+            try await stream.send(message(request))
+            while true {
+                switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
+                case .progress(let status):
+                    progress(status.id, status.name, status.current, status.total, status.done)
+                case .done(let done): return (done.response, PeerMessage.moved(done))
+                case .failed(let failure) where failure.blame == FailureCause.work.code: throw BuildError(failure.message)
+                case .failed(let failure): throw PeerMessage.failure(failure)
+                case nil: throw PeerCallError.malformed("an answer of an unknown kind")
+                }
+            }
+        } onCancel: {
+            stream.reset()
+        }
+    }
+
+    private func message(_ request: ExportRunner.Request) -> Peerbuild_Peer_V1_ExportRequest {
+        .with {
+            $0.build = request.build
+            $0.traceparent = BuildScope.traceparent
+            $0.coordinator = dialer.selfID.rawValue
+            $0.hasSession_p = request.session != nil
+            $0.attributes = request.attributes
+            $0.metadata = request.metadata.mapValues { Data($0) }
+            $0.exporter = request.exporter.type.description
+            $0.index = UInt32(clamping: request.index)
+            $0.platforms = request.isMultiPlatform
+            $0.items = request.items.map { item in
+                .with {
+                    $0.platform = item.id
+                    $0.tree = PeerMessage.input(item.tree)
+                    $0.config = Data(item.config ?? [])
+                    $0.baseConfig = Data(item.baseConfig ?? [])
+                    $0.statements = item.statements.map(PeerMessage.statement)
+                }
+            }
+        }
+    }
+}
+
+extension PeerMessage {
+    /// Statements about one tree.
+    private static let statementsMax = 1_024
+    private static let subjectsMax = 65_536
+
+    static func statement(_ draft: StatementDraft) -> Peerbuild_Peer_V1_ExportRequest.Statement {
+        .with {
+            $0.name = draft.name
+            $0.predicateType = draft.predicateType
+            $0.predicate = Data(draft.predicate.digest.bytes)
+            $0.size = draft.predicate.size
+            $0.inlineOnly = draft.isInlineOnly
+            $0.coreSbom = draft.isCoreSBOM
+            $0.subjects = draft.subjects.map { subject in
+                .with {
+                    switch subject {
+                    case .exported(let name): ($0.name, $0.exported) = (name, true)
+                    case .named(let name, let digests): ($0.name, $0.digests) = (name, digests)
+                    }
+                }
+            }
+        }
+    }
+
+    static func statements(
+        _ messages: [Peerbuild_Peer_V1_ExportRequest.Statement]
+    ) throws(PeerCallError) -> [StatementDraft] {
+        guard messages.count <= statementsMax, messages.allSatisfy({ $0.subjects.count <= subjectsMax }) else {
+            throw .malformed("\(messages.count) statements about a tree")
+        }
+        var drafts: [StatementDraft] = []
+        for message in messages {
+            let predicate = Descriptor(
+                mediaType: "application/json", digest: try digest(message.predicate), size: message.size)
+            drafts.append(
+                StatementDraft(
+                    name: message.name, predicateType: message.predicateType, predicate: predicate,
+                    subjects: message.subjects.map {
+                        $0.exported ? .exported(name: $0.name) : .named($0.name, digests: $0.digests)
+                    }, isInlineOnly: message.inlineOnly, isCoreSBOM: message.coreSbom))
+        }
+        return drafts
+    }
+}
