@@ -8,7 +8,6 @@ internal import Wire
 
 /// One member on a real socket: the shell of a node's membership, and nothing of the rest of a node.
 struct BenchNode {
-    private static let service = "gossip"
 
     let links: PeerLinks
     let shell: MembershipShell
@@ -43,7 +42,7 @@ struct BenchNode {
         let shell = MembershipShell(
             membership: membership, links: links,
             surroundings: MembershipShell.Surroundings(
-                service: service, origin: setup.origin, wallClock: { MembershipShell.systemWallClock },
+                origin: setup.origin, wallClock: { MembershipShell.systemWallClock },
                 lookUpSeeds: { seeds }, takeBootID: { BootID.make(unixSeconds: 1_000, after: $0) },
                 start: { work in Task { await work() } }),
             logger: logger)

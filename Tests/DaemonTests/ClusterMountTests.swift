@@ -334,7 +334,7 @@ struct ClusterMountTests {
             .snapshot(snapshot), .verify(.of([6])), .replicate(id: "/c", bytes: 9, isUrgent: true),
             .done(refusal: "no"), .working,
         ] {
-            let bytes = message.encoded(about: Digest.of([1]).hex)
+            let bytes = try message.encoded(about: Digest.of([1]).hex)
             let matches = (0...bytes.count).filter {
                 (try? MountMessage.decode(Array(bytes[..<$0])))?.message == message
             }

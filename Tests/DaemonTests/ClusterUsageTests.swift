@@ -55,16 +55,15 @@ struct ClusterUsageTests {
         }
     }
 
-    @Test func `a node that fails, here for its old version, does not hide the others`() async throws {
+    @Test func `a node that resets the usage call does not hide the results of the others`() async throws {
         try await TestCluster.with(2) { cluster in
-            // As such a node does it: it ends the stream at once.
             await cluster.nodes[1].peers.links.setHandler { _, _, stream in stream.reset() }
             let news = try await Self.ask(cluster.nodes[0], .list(filters: []))
             guard case .done? = news["n0"]?.last, case .failed(let reason)? = news["n1"]?.last else {
                 Issue.record("\(news)")
                 return
             }
-            #expect(reason.contains("may be too old"))
+            #expect(reason.contains("reset the usage stream"))
         }
     }
 

@@ -108,7 +108,7 @@ private final class CuriousDialer: PeerDialer {
             if case .askResolution(_, let marks) = try ShareMessage(decoding: first) {
                 return words.withLock { $0.append("\(marks.count) marks") }
             }
-            try await far.send(ShareMessage.wantLogin(host: "registry.test").encoded)
+            try await far.send(ShareMessage.wantLogin(host: "registry.test").proto)
             guard let bytes = try await far.receive(), case .login(let login) = try ShareMessage(decoding: bytes) else {
                 return
             }

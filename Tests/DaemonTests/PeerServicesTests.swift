@@ -5,6 +5,7 @@ import Logging
 import OCI
 import SwiftProtobuf
 import Testing
+import Wire
 
 @testable import Daemon
 @testable import Cluster
@@ -73,11 +74,12 @@ struct PeerServicesTests {
     }
 
     @Test func `failures have a line per service, peer and minute, which says how many had none`() {
-        let (lines, log) = (LogLines(), PeerCallLog())
+        let lines = LogLines()
+        var log = RateLimitedLog<[String]>()
         let logger = Logger(label: "test") { _ in lines }
         let start = ContinuousClock.now
         func fail(_ service: PeerService, _ peer: PeerID, after seconds: Int) {
-            log.note(.failure(service, peer), logger, .info, "failed", [:], at: start + .seconds(seconds))
+            log.log([service.name, "\(peer)"], to: logger, .info, "failed", at: start + .seconds(seconds))
         }
         for _ in 0..<3 { fail(.have, Self.peer, after: 0) }
         #expect(lines.lines(with: "failed") == ["failed"])

@@ -28,7 +28,7 @@ struct ServingLimitTests {
             // It asks for nothing, and has the slot.
             let first = try await open()
             let second = try await open()
-            let word = try #require(PeerService.layer.waitingMessage)
+            let word = try #require(PeerService.layer.queuedMessage)
             for _ in 0..<2 { #expect(try await second.receive() == word) }
             second.reset()
             async let pulled: Void = puller.parts.fetcher.fetch(layer, from: [holder.selfID])

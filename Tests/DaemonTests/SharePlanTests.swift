@@ -1,6 +1,8 @@
+import Cluster
 import ClusterModel
 import Interfaces
 import OCI
+import SwiftProtobuf
 import Testing
 
 @testable import ClusterCache
@@ -97,25 +99,21 @@ import Testing
         .resolution(Descriptor(mediaType: "t", digest: Digest.of([2]), size: 3), ageSeconds: 9),
     ]
 
-    @Test func `messages come back, and none that is cut or longer is read`() throws {
+    @Test func `an image message survives a round trip, and is refused when truncated`() throws {
         for message in Self.messages {
-            let bytes = message.encoded
+            let bytes: [UInt8] = try message.proto.serializedBytes()
             #expect(try ShareMessage(decoding: bytes) == message)
-            if case .bytes = message { continue }
             for count in 0..<bytes.count {
-                #expect(throws: CodecError.self) { try ShareMessage(decoding: Array(bytes[..<count])) }
+                #expect(throws: (any Error).self) { try ShareMessage(decoding: Array(bytes[..<count])) }
             }
-            #expect(throws: CodecError.self) { try ShareMessage(decoding: bytes + [0]) }
         }
     }
 
-    @Test(arguments: UInt64(0)..<200) func `garbage is refused or is a message`(_ seed: UInt64) {
-        var random = SplitMix64(seed: seed)
-        var bytes = Self.messages[Int(seed) % Self.messages.count].encoded
-        for _ in 0..<Int.random(in: 1...4, using: &random) {
-            bytes[Int.random(in: 0..<bytes.count, using: &random)] = UInt8.random(in: 0...255, using: &random)
+    @Test func `an image message with a negative size or a control character is refused`() throws {
+        let blob = Descriptor(mediaType: "t", digest: Digest.of([2]), size: -1)
+        for message: ShareMessage in [.resolution(blob, ageSeconds: 0), .wantLogin(host: "a\nb")] {
+            let bytes: [UInt8] = try message.proto.serializedBytes()
+            #expect(throws: PeerCallError.self) { try ShareMessage(decoding: bytes) }
         }
-        guard let message = try? ShareMessage(decoding: bytes) else { return }
-        #expect((try? ShareMessage(decoding: message.encoded)) == message)
     }
 }

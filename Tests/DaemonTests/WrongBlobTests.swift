@@ -106,7 +106,7 @@ struct WrongBlobTests {
             let (near, far) = MemoryStream.pair()
             let ask = ShareMessage.Ask(
                 mode: .hold, blob: blob.descriptor, offset: offset, repository: bench.source.reference.name)
-            try await near.send(ShareMessage.ask(ask).encoded)
+            try await near.send(ShareMessage.ask(ask).proto)
             try await bench.first.executing.sharing.serve(far)
             let answer = try await near.receive()
             guard case .refused = try ShareMessage(decoding: try #require(answer)) else {
@@ -225,6 +225,6 @@ private final class BreakingDialer: PeerDialer {
         guard let message = try? await stream.receive(), case .ask(let ask)? = try? ShareMessage(decoding: message)
         else { return }
         let some = [UInt8](content.dropFirst(Int(ask.offset)).prefix(bytesGiven))
-        try? await stream.send(ShareMessage.bytes(some).encoded)
+        try? await stream.send(ShareMessage.bytes(some).proto)
     }
 }

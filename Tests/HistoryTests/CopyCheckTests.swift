@@ -1,6 +1,9 @@
+import Cluster
 import ClusterModel
+import Foundation
 import OCI
 import Interfaces
+import SwiftProtobuf
 import Testing
 
 @testable import History
@@ -60,21 +63,10 @@ struct CopyCheckTests {
         var large = Self.record("large", created: 1)
         large.document = [UInt8](repeating: 1, count: HistoryEntry.documentBytesMax)
         let entries = [Self.record("a", created: 1), large, Self.record("b", created: 2), large]
-        let messages = HistoryEntry.messages(of: entries)
-        #expect(messages.count == 2 && messages.allSatisfy { $0.count <= PeerStreamLimits.messageBytesMax })
-        #expect(try messages.flatMap { try HistoryEntry.entries(in: $0) } == entries)
-        var foreign = ByteWriter()
-        foreign.appendBlock([99])
-        #expect(try HistoryEntry.entries(in: foreign.bytes + messages[1]) == Array(entries[2...]))
-        #expect(throws: CodecError.self) { try HistoryEntry.entries(in: Array(messages[1].dropLast())) }
-    }
-
-    @Test(arguments: [
-        HistoryRequest.outlines(known: 7), .entries(["a", "b"]), .pin(reference: "a", true),
-        .delete(reference: "a", at: 3), .read(Digest.of([1]), offset: 1, count: 2),
-        .follow(reference: "a", created: 3), .cancel(reference: "a"),
-    ])
-    func `a request survives its coding`(request: HistoryRequest) throws {
-        #expect(try HistoryRequest(decoding: request.encoded()) == request)
+        var responses = HistoryEntry.responses(of: entries)
+        #expect(responses.count == 2)
+        #expect(try responses.allSatisfy { try $0.serializedData().count <= PeerStreamLimits.messageBytesMax })
+        responses[1].entries.insert(Data([99]), at: 0)
+        #expect(responses.flatMap(HistoryEntry.entries(in:)) == entries)
     }
 }

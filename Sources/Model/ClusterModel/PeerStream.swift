@@ -13,6 +13,10 @@ package protocol PeerStream: AnyObject, Sendable {
     /// What the connection below carries towards the peer when it is busy, however slow the peer reads; nil while that is
     /// not known.
     func linkRate() async -> LinkRate?
+    /// The protocol version that both nodes agreed on. Send only what this version defines.
+    var protocolVersion: UInt8 { get }
+    /// The caller's span in W3C Trace Context format; empty without a trace, and on the caller's side.
+    var traceparent: String { get }
 }
 
 /// Why a stream gives nothing more, as far as its user has to tell two cases apart.
@@ -36,6 +40,8 @@ package struct LinkRate: Sendable, Hashable {
 extension PeerStream {
     /// Nil, for streams that measure nothing.
     package func linkRate() async -> LinkRate? { nil }
+    package var protocolVersion: UInt8 { ProtocolVersions.supported.newest }
+    package var traceparent: String { "" }
 }
 
 /// Bounds that both ends of a stream keep to.

@@ -6,13 +6,12 @@ package import OCI
 package import Scheduler
 package import Solver
 internal import SwiftProtobuf
-internal import Tasks
 internal import Telemetry
 
 /// Short questions to a peer: one message there, one back.
 package struct PeerCalls: Sendable {
     /// How long a peer may take to answer a short question before it counts as not answering.
-    package static let answerLimit = Duration.seconds(5)
+    package static let defaultTimeout = Duration.seconds(5)
     /// Offers are only advice: a slow one is not waited for.
     package static let offerLimit = Duration.seconds(1)
     /// A content digest may read a large tree's manifests.
@@ -32,7 +31,7 @@ package struct PeerCalls: Sendable {
             $0.keys = keys.map { Data($0.digest.bytes) }
             $0.leaseOwner = BuildScope.current?.build ?? ""
         }
-        let answer = try await ask(.have, peer, request, Peerbuild_Peer_V1_HaveResponse.self, Self.answerLimit)
+        let answer: Peerbuild_Peer_V1_HaveResponse = try await dialer.call(.have, at: peer, request)
         guard answer.records.count == keys.count else { throw PeerCallError.malformed("an answer of another length") }
         return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
     }
@@ -49,14 +48,16 @@ package struct PeerCalls: Sendable {
             $0.priority = Int32(step?.priority.rawValue ?? 0)
             if let outlook = step?.outlook { $0.outlook = PeerMessage.outlook(outlook) }
         }
-        return try await ask(.offer, peer, request, Peerbuild_Peer_V1_OfferResponse.self, limit)
+        return try await dialer.call(.offer, at: peer, request, timeout: limit)
     }
 
     /// Tells a keeper the seconds that steps took, and returns those that it knows of the wanted ones; all by coarse name.
     package func times(observed: [String: Double], wanted: [String], at peer: PeerID) async throws -> [String: Double] {
         var request = Peerbuild_Peer_V1_TimesRequest()
         (request.observed, request.wanted) = (observed, wanted)
-        return try await ask(.times, peer, request, Peerbuild_Peer_V1_TimesResponse.self, Self.offerLimit).known
+        return try await dialer.call(
+            .times, at: peer, request, timeout: Self.offerLimit, returning: Peerbuild_Peer_V1_TimesResponse.self
+        ).known
     }
 
     /// The digest of what `selections` read of a tree that the peer holds.
@@ -66,7 +67,8 @@ package struct PeerCalls: Sendable {
             $0.chain = PeerMessage.chain(chain)
             $0.selections = selections.map(PeerMessage.selection)
         }
-        let answer = try await ask(.content, peer, request, Peerbuild_Peer_V1_ContentResponse.self, Self.contentLimit)
+        let answer: Peerbuild_Peer_V1_ContentResponse = try await dialer.call(
+            .content, at: peer, request, timeout: Self.contentLimit)
         guard answer.error.isEmpty else { throw VertexFailure(answer.error) }
         return try PeerMessage.digest(answer.digest)
     }
@@ -82,17 +84,15 @@ package struct PeerCalls: Sendable {
             $0.owner = owner
             $0.releasedOwners = released
         }
-        let answer = try await ask(.lease, peer, request, Peerbuild_Peer_V1_LeaseResponse.self, Self.answerLimit)
-        // Versions before this answer only say how many.
-        guard answer.layers.isEmpty else { return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers) }
-        return answer.leased == layers.count ? Set(layers) : []
+        let answer: Peerbuild_Peer_V1_LeaseResponse = try await dialer.call(.lease, at: peer, request)
+        return Set(try answer.layers.map(PeerMessage.digest)).intersection(layers)
     }
 
     /// Sends invalidations, or the checksums of this node's table of them.
     package func invalidate(
         _ request: Peerbuild_Peer_V1_InvalidationRequest, at peer: PeerID
     ) async throws -> Peerbuild_Peer_V1_InvalidationResponse {
-        try await ask(.invalidations, peer, request, Peerbuild_Peer_V1_InvalidationResponse.self, Self.answerLimit)
+        try await dialer.call(.invalidations, at: peer, request)
     }
 
     /// Tells a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
@@ -101,29 +101,12 @@ package struct PeerCalls: Sendable {
     package func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
         let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
         do {
-            _ = try await ask(.corruption, peer, request, Peerbuild_Peer_V1_PullRequest.self, Self.contentLimit)
+            let _: Google_Protobuf_Empty = try await dialer.call(
+                .corruption, at: peer, request, timeout: Self.contentLimit)
         } catch {
             logger.info(
                 "cannot report corrupt data to its holder",
                 metadata: ["digest": "\(digest)", "node": "\(dialer.name(of: peer))", "error": "\(error)"])
-        }
-    }
-
-    private func ask<Answer: SwiftProtobuf.Message>(
-        _ service: PeerService, _ peer: PeerID, _ request: some SwiftProtobuf.Message, _ type: Answer.Type,
-        _ limit: Duration
-    ) async throws -> Answer {
-        let dialer = dialer
-        return try await withTimeLimit(limit, orThrow: PeerCallError.timedOut(service: service.rawValue, peer)) {
-            let stream = try await dialer.open(service, to: peer)
-            return try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                try await stream.send(request)
-                await stream.finish()
-                return try await stream.receive(type)
-            } onCancel: {
-                stream.reset()
-            }
         }
     }
 }

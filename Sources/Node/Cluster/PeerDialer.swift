@@ -1,66 +1,9 @@
 package import ClusterModel
 package import Gossip
+package import SwiftProtobuf
+internal import Tasks
 
-/// The names under which nodes serve each other; the first thing that is said on a stream.
-package enum PeerService: String, Sendable, CaseIterable {
-    case have, claim, offer, execute, export, session, content, layer, blob
-    /// The same as `export`, for results with attestations.
-    case attestedExport
-    /// Tells a holder that it sent wrong bytes for a layer or blob; it answers once it has verified its copy.
-    case corruption
-    /// Fetches a tree that a later step will read.
-    case prefetch
-    /// Keeps layers that somebody is coming for.
-    case lease
-    /// Asks a peer to compare the results that both made while they were apart.
-    case reunion
-    /// Replicates the table of refreshed and revoked cache keys.
-    case invalidations
-    /// Asks a peer to keep copies of results.
-    case copies
-    /// Takes a peer out of service, or back.
-    case drain
-    /// Blobs of registries, which one node pulls for all.
-    case image
-    /// Pages of a cache-map digest.
-    case digests
-    /// Push/pull of the membership.
-    case gossip
-    /// Key rings, both ways.
-    case keys
-    /// Records of builds.
-    case history
-    /// The things that go on at a node, for the live page at another one.
-    case live
-    /// Has a holder write layers to a cache outside the cluster.
-    case cachePush
-    /// Replicas of cache mounts.
-    case mounts
-    /// Copies of clients' directories.
-    case directories
-    /// The run times of steps.
-    case times
-    /// What a node keeps between builds: to tell or to remove it.
-    case usage
-    /// Exchanges full-size packets, to find out whether transfers work.
-    case echo
-    /// The checks of `peerbuild doctor`.
-    case doctor
-
-    /// Whose turn it is when streams share a link.
-    var priority: StreamPriority {
-        switch self {
-        case .layer, .blob, .image: .pull
-        case .invalidations, .corruption: .control
-        case .have, .claim, .offer, .execute, .export, .session, .content, .lease, .prefetch, .digests, .gossip, .keys,
-            .reunion, .attestedExport, .history, .cachePush, .directories, .usage, .copies, .drain, .mounts, .times,
-            .live, .echo, .doctor:
-            .control
-        }
-    }
-}
-
-/// The cluster as the other parts of a node need it: who is there, and a stream to them.
+/// Lists the live peers and opens streams to them.
 package protocol PeerDialer: AnyObject, Sendable {
     var selfID: PeerID { get }
     /// Members that answer and whose transfers do not stall, without this node, by id.
@@ -72,7 +15,38 @@ package protocol PeerDialer: AnyObject, Sendable {
 }
 
 extension PeerDialer {
-    /// Opens a stream with the priority that its service has as a rule.
+    /// Makes a unary call: sends one request and returns the one response.
+    ///
+    /// - Throws: `PeerCallError.timedOut` after `timeout`, or the error of the link.
+    package func call<Response: Message>(
+        _ service: PeerService, at peer: PeerID, _ request: some Message, timeout: Duration = PeerCalls.defaultTimeout,
+        returning: Response.Type = Response.self
+    ) async throws -> Response {
+        try await withStream(service, to: peer, timeout: timeout) { stream in
+            try await stream.send(request)
+            await stream.finish()
+            return try await stream.receive(Response.self)
+        }
+    }
+
+    /// Makes a streaming call, which ends when `body` returns, the task is cancelled or `timeout` has passed.
+    package func withStream<Value: Sendable>(
+        _ service: PeerService, to peer: PeerID, priority: StreamPriority? = nil, timeout: Duration,
+        _ body: @escaping @Sendable (any PeerStream) async throws -> Value
+    ) async throws -> Value {
+        try await withTimeLimit(timeout, orThrow: PeerCallError.timedOut(service, peer)) {
+            try await self.open(service, to: peer, priority: priority ?? service.priority).use(body)
+        }
+    }
+
+    /// Makes a streaming call of unlimited length; it fails when the link's pings go unanswered.
+    package func withStream<Value>(
+        _ service: PeerService, to peer: PeerID, _ body: (any PeerStream) async throws -> Value
+    ) async throws -> Value {
+        try await open(service, to: peer).use(body)
+    }
+
+    /// Opens a stream that outlives the calling scope; the caller must reset it.
     package func open(_ service: PeerService, to peer: PeerID) async throws -> any PeerStream {
         try await open(service, to: peer, priority: service.priority)
     }

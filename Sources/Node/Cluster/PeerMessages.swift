@@ -22,6 +22,14 @@ package enum PeerMessage {
         return digest
     }
 
+    /// Checks that a peer's text has at most `bytesMax` bytes and no control characters.
+    package static func text(_ text: String, bytesMax: Int) throws(PeerCallError) -> String {
+        guard text.utf8.count <= bytesMax, !text.utf8.contains(where: { $0 < 0x20 || $0 == 0x7F }) else {
+            throw .malformed("a text with control characters or more than \(bytesMax) bytes")
+        }
+        return text
+    }
+
     /// A layer with the blob that it came from or was packed as.
     package static func layer(_ layer: LayerDescriptor) -> Peerbuild_Peer_V1_Layer {
         .with {
@@ -109,6 +117,18 @@ package enum PeerMessage {
     private static func holders(_ ids: [UInt64]) throws(PeerCallError) -> [PeerID] {
         guard ids.count <= holdersMax else { throw .malformed("\(ids.count) holders") }
         return ids.map(PeerID.init(rawValue:))
+    }
+
+    /// Encodes the bearer challenge of a registry.
+    package static func tokenRequest(_ request: RegistryTokenRequest) -> Peerbuild_Peer_V1_RegistryTokenRequest {
+        .with {
+            ($0.host, $0.realm, $0.service, $0.scopes) = (request.host, request.realm, request.service, request.scopes)
+        }
+    }
+
+    /// Decodes the bearer challenge of a registry.
+    package static func tokenRequest(_ message: Peerbuild_Peer_V1_RegistryTokenRequest) -> RegistryTokenRequest {
+        RegistryTokenRequest(host: message.host, realm: message.realm, service: message.service, scopes: message.scopes)
     }
 
     /// What an op reads of a tree.
@@ -243,36 +263,5 @@ package enum PeerMessage {
     package static func input(_ message: Peerbuild_Peer_V1_Input) throws(PeerCallError) -> Assignment.Input {
         Assignment.Input(
             chain: try chain(message.chain) ?? .scratch, holders: try holders(message.holders))
-    }
-}
-
-extension PeerStream {
-    /// Sends one message, which has to fit into one packet of the stream.
-    package func send(_ message: some SwiftProtobuf.Message) async throws {
-        let bytes: [UInt8] = try message.serializedBytes()
-        try await send(bytes)
-    }
-
-    /// The next message of that type; throws when the peer ended the stream instead.
-    package func receive<M: SwiftProtobuf.Message>(_ type: M.Type) async throws -> M {
-        guard let bytes = try await receive() else { throw PeerCallError.ended }
-        return try M(serializedBytes: bytes)
-    }
-}
-
-/// Why a call to a peer failed.
-package enum PeerCallError: Error, CustomStringConvertible {
-    case ended
-    case malformed(String)
-    case unknownPeer(PeerID)
-    case timedOut(service: String, PeerID)
-
-    package var description: String {
-        switch self {
-        case .ended: "the peer ended the call without an answer"
-        case .malformed(let what): "the peer sent \(what)"
-        case .unknownPeer(let peer): "node \(peer) is not in the cluster"
-        case .timedOut(let service, let peer): "node \(peer) did not answer \"\(service)\" in time"
-        }
     }
 }

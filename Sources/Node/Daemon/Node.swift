@@ -171,7 +171,7 @@ package final class Node: Sendable {
 
     /// Joins the cluster and serves peers until the task is cancelled or the node was told to leave.
     package func run() async throws {
-        await peers.links.setWaitingMessage { PeerService(rawValue: $0)?.waitingMessage }
+        await peers.links.setWaitingMessage { [server] in server.services[$0]?.service.queuedMessage }
         await peers.links.setHandler { [server] service, peer, stream in
             await server.serve(service, from: peer, stream)
         }

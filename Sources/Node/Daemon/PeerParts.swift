@@ -123,7 +123,7 @@ struct PeerParts: Sendable {
         _ settings: NodeParameters, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver, _ jobs: TaskRegistry
     ) -> MembershipShell.Surroundings {
         MembershipShell.Surroundings(
-            service: PeerService.gossip.rawValue, origin: origin, wallClock: settings.wallClock,
+            origin: origin, wallClock: settings.wallClock,
             lookUpSeeds: { await seeds.lookUp() },
             takeBootID: {
                 try BootID.next(file: root + "/boot", unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)

@@ -15,8 +15,9 @@ internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
-internal import Tasks
+internal import Synchronization
 internal import Telemetry
+internal import Wire
 
 /// Serves the streams that peers open.
 struct PeerServer: Sendable {
@@ -45,9 +46,9 @@ struct PeerServer: Sendable {
     let live: LiveNode
     let doctor: Doctor
     let logger: Logger
-    /// A call that is for a build names it, and finds the queue of spans here.
-    private let scope: BuildScope
-    private let calls = PeerCallLog()
+    private let spans: SpanQueue?
+    private let failures = FailureLog()
+    private(set) var services = PeerServiceRegistry()
 
     init(
         stores: NodeStores, peers: PeerParts, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
@@ -67,78 +68,89 @@ struct PeerServer: Sendable {
         (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
         (copies, times) = (coordinator.copies, coordinator.times)
         self.history = history
-        scope = BuildScope(build: "", spans: spans)
+        self.spans = spans
         self.live = live
         self.doctor = doctor
         self.logger = logger
+        services = registry()
     }
 
+    /// Registers every peer service with its handler.
+    private func registry() -> PeerServiceRegistry {
+        var services = PeerServiceRegistry()
+        services.register(.gossip) { stream, _ in try await cluster.serveExchange(stream) }
+        services.register(.keys) { stream, _ in try await keys.serve(stream) }
+        services.register(.echo) { await stalls.serve($0, from: $1) }
+
+        services.register(unary: .offer) { request, _ in try await offer(request) }
+        services.register(unary: .times) { request, _ in try await times.serve(request) }
+        services.register(.claim) { try await executing.board.serve($0, from: $1) }
+        services.register(.execute) { stream, _ in try await execution.serve(stream) }
+        services.register(.export) { stream, _ in try await exports.serve(stream) }
+        services.register(.cachePush) { stream, _ in try await CachePushService(exports).serve(stream) }
+        services.register(.session) { stream, _ in try await sessions.serve(stream) }
+
+        services.register(.digests) { stream, _ in try await digests.serve(stream) }
+        services.register(unary: .have) { request, _ in try have(request) }
+        services.register(unary: .content) { request, _ in try await content(request) }
+        services.register(unary: .lease) { request, _ in try lease(request) }
+        services.register(.reunion) { try await executing.reunion.serve($0, from: $1) }
+        services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
+        services.register(.copies) { try await taker.serve($0, from: $1) }
+        services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }
+        services.register(.directories) { try await copies.serve($0, from: $1) }
+
+        services.register(.layer) { stream, _ in try await layer(stream) }
+        services.register(.blob) { stream, _ in try await blob(stream) }
+        services.register(.image) { stream, _ in try await executing.sharing.serve(stream) }
+        services.register(unary: .prefetch) { request, _ in try prefetch(request) }
+        services.register(unary: .corruption) { try await corruption($0, from: $1) }
+
+        services.register(.drain) { stream, _ in try await drains.serve(stream) }
+        services.register(.usage) { stream, _ in
+            try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
+        }
+        services.register(.history) { stream, _ in try await history.serve(stream) }
+        services.register(.live) { stream, _ in try await live.serve(stream) }
+        services.register(.doctor) { try await doctor.serve($0, from: $1) }
+        return services
+    }
+
+    /// Serves one call, in the caller's trace.
     func serve(_ name: String, from peer: PeerID, _ stream: any PeerStream) async {
-        guard let service = PeerService(rawValue: name) else {
-            calls.note(
-                .unknownService(peer), logger, .warning, "a peer asks for an unknown service",
-                ["service": "\(name)", "from": "\(peer)"])
-            stream.reset()
-            return
+        guard let (service, handler) = services[name] else {
+            failures.log.withLock {
+                $0.log(
+                    .unknownService(peer), to: logger, .warning, "a peer called an unknown service",
+                    ["service": "\(name)", "from": "\(peer)"])
+            }
+            return stream.reset()
         }
         do {
+            let use = service.pinsBlobs ? blobs.use() : nil
+            defer { use?.end() }
+            let scope = BuildScope(build: "", traceparent: stream.traceparent, spans: spans)
             try await BuildScope.$current.withValue(scope) {
-                try await drains.own.work.during(service) { try await serve(service, from: peer, stream) }
+                try await drains.own.work.during(service) { try await handler(stream, peer) }
             }
         } catch {
-            calls.note(
-                .failure(service, peer), logger, .debug, "a call of a peer failed",
-                ["service": "\(name)", "from": "\(cluster.name(of: peer))", "error": "\(error)"])
+            failures.log.withLock {
+                $0.log(
+                    .failure(service, peer), to: logger, .debug, "a call from a peer failed",
+                    ["service": "\(name)", "from": "\(cluster.name(of: peer))", "error": "\(error)"])
+            }
             stream.reset()
         }
     }
 
-    private func serve(_ service: PeerService, from peer: PeerID, _ stream: any PeerStream) async throws {
-        let use = service.readsBlobs ? blobs.use() : nil
-        defer { use?.end() }
-        switch service {
-        case .have: try await have(stream)
-        case .claim: try await executing.board.serve(stream, from: peer)
-        case .offer: try await offer(stream)
-        case .times: try await times.serve(stream)
-        case .execute: try await execution.serve(stream)
-        case .export, .attestedExport: try await exports.serve(stream)
-        case .cachePush: try await CachePushService(exports).serve(stream)
-        case .session: try await sessions.serve(stream)
-        case .content: try await content(stream)
-        case .lease: try await lease(stream)
-        case .reunion: try await executing.reunion.serve(stream, from: peer)
-        case .invalidations: try await executing.records.invalidations.serve(stream)
-        case .copies: try await taker.serve(stream, from: peer)
-        case .drain: try await drains.serve(stream)
-        case .prefetch: try await prefetch(stream)
-        case .layer: try await layer(stream)
-        case .blob: try await blob(stream)
-        case .corruption: try await corruption(stream, from: peer)
-        case .image: try await executing.sharing.serve(stream)
-        case .digests: try await digests.serve(stream)
-        case .gossip: try await cluster.serveExchange(stream)
-        case .echo: await stalls.serve(stream, from: peer)
-        case .doctor: try await doctor.serve(stream, from: peer)
-        case .keys: try await keys.serve(stream)
-        case .mounts: try await executing.mounts.serve(stream, from: peer) { cluster.isDraining }
-        case .history: try await history.serve(stream)
-        case .live: try await live.serve(stream)
-        case .directories: try await copies.serve(stream, from: peer)
-        case .usage: try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
-        }
-    }
-
-    private func have(_ stream: any PeerStream) async throws {
-        let request = try await stream.receive(Peerbuild_Peer_V1_HaveRequest.self)
+    private func have(_ request: Peerbuild_Peer_V1_HaveRequest) throws -> Peerbuild_Peer_V1_HaveResponse {
         guard request.keys.count <= Self.keysMax else { throw PeerCallError.malformed("\(request.keys.count) keys") }
         var response = Peerbuild_Peer_V1_HaveResponse()
         for bytes in request.keys {
             let leased = executing.records.lease(CacheKey(try PeerMessage.digest(bytes)), to: request.leaseOwner)
             response.records.append(leased.map { PeerMessage.record($0) } ?? Peerbuild_Peer_V1_Record())
         }
-        try await stream.send(response)
-        await stream.finish()
+        return response
     }
 
     /// A question by datagram.
@@ -149,8 +161,7 @@ struct PeerServer: Sendable {
             running: UInt16(clamping: load.running), queued: UInt16(clamping: load.queued))
     }
 
-    private func offer(_ stream: any PeerStream) async throws {
-        let request = try await stream.receive(Peerbuild_Peer_V1_OfferRequest.self)
+    private func offer(_ request: Peerbuild_Peer_V1_OfferRequest) async throws -> Peerbuild_Peer_V1_OfferResponse {
         guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
@@ -178,12 +189,10 @@ struct PeerServer: Sendable {
         if let outlook = step.outlook {
             answer.waitSeconds = await executing.executor.waiting.expectedWait(of: outlook, for: executing.slots)
         }
-        try await stream.send(answer)
-        await stream.finish()
+        return answer
     }
 
-    private func content(_ stream: any PeerStream) async throws {
-        let request = try await stream.receive(Peerbuild_Peer_V1_ContentRequest.self)
+    private func content(_ request: Peerbuild_Peer_V1_ContentRequest) async throws -> Peerbuild_Peer_V1_ContentResponse {
         let selections = request.selections.map(PeerMessage.selection)
         var response = Peerbuild_Peer_V1_ContentResponse()
         let chain = try PeerMessage.chain(request.chain) ?? .scratch
@@ -196,37 +205,26 @@ struct PeerServer: Sendable {
         } catch {
             response.error = "\(error)"
         }
-        try await stream.send(response)
-        await stream.finish()
+        return response
     }
 
-    private func prefetch(_ stream: any PeerStream) async throws {
-        let message = try await stream.receive(Peerbuild_Peer_V1_Prefetch.self)
+    private func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws -> Google_Protobuf_Empty {
         executing.executor.prefetcher.add([try PeerMessage.prefetch(message)])
-        await stream.finish()
+        return Google_Protobuf_Empty()
     }
 
-    private func lease(_ stream: any PeerStream) async throws {
-        let request = try await stream.receive(Peerbuild_Peer_V1_LeaseRequest.self)
+    private func lease(_ request: Peerbuild_Peer_V1_LeaseRequest) throws -> Peerbuild_Peer_V1_LeaseResponse {
         guard request.layers.count <= PeerMessage.layersMax else {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
         let layers = executing.records.lease(
             layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: request.releasedOwners)
-        try await stream.send(
-            Peerbuild_Peer_V1_LeaseResponse.with {
-                $0.leased = UInt32(layers.count)
-                $0.layers = layers.map { Data($0.bytes) }
-            })
-        await stream.finish()
+        return .with { $0.layers = layers.map { Data($0.bytes) } }
     }
 
     /// Of what is to be pulled.
     private func pulled(_ stream: any PeerStream) async throws -> Digest {
-        let late = PeerCallError.malformed("no layer request within \(Self.pullRequestLimit)")
-        let request = try await withTimeLimit(Self.pullRequestLimit, orThrow: late) {
-            try await stream.receive(Peerbuild_Peer_V1_PullRequest.self)
-        }
+        let request = try await stream.receive(Peerbuild_Peer_V1_PullRequest.self, timeout: Self.pullRequestLimit)
         return try PeerMessage.digest(request.digest)
     }
 
@@ -245,10 +243,11 @@ struct PeerServer: Sendable {
     }
 
     /// Verifies what a peer says it received wrong bytes of, then acknowledges.
-    private func corruption(_ stream: any PeerStream, from peer: PeerID) async throws {
-        try await executing.integrity.verifyReported(try await pulled(stream), by: peer)
-        try await stream.send(Peerbuild_Peer_V1_PullRequest())
-        await stream.finish()
+    private func corruption(
+        _ request: Peerbuild_Peer_V1_PullRequest, from peer: PeerID
+    ) async throws -> Google_Protobuf_Empty {
+        try await executing.integrity.verifyReported(try PeerMessage.digest(request.digest), by: peer)
+        return Google_Protobuf_Empty()
     }
 
     private func blob(_ stream: any PeerStream) async throws {
@@ -262,12 +261,13 @@ struct PeerServer: Sendable {
     }
 }
 
-extension PeerService {
-    /// Whether it may come back to blobs that it has seen: these are not collected meanwhile.
-    fileprivate var readsBlobs: Bool {
-        switch self {
-        case .execute, .export, .attestedExport, .cachePush, .image, .blob: true
-        default: false
-        }
+/// Limits the log lines about failed calls to one per cause and minute.
+private final class FailureLog: Sendable {
+    enum Cause: Hashable, Sendable {
+        /// It omits the service's name, so that a peer cannot flood the log with new names.
+        case unknownService(PeerID)
+        case failure(PeerService, PeerID)
     }
+
+    let log = Mutex(RateLimitedLog<Cause>())
 }

@@ -3,6 +3,7 @@ internal import Gossip
 internal import DashboardModel
 internal import Cluster
 internal import Interfaces
+internal import SwiftProtobuf
 internal import Synchronization
 
 /// The lines of all nodes, at the node where somebody looks.
@@ -16,7 +17,7 @@ final class ClusterItems: LiveCluster {
     private static let bytesMax = 64 << 20
     /// Between two looks at the members.
     private static let membersPeriod = Duration.seconds(1)
-    /// Before a peer is asked again that has ended its stream; one of an earlier version does so at once.
+    /// Before a peer is asked again that has ended its stream.
     private static let retryDelay = (first: Duration.seconds(1), last: Duration.seconds(60))
     /// Turns without news after which a watcher hears the time: both ends then notice a connection that is gone.
     private static let turnsPerBeat = 8
@@ -128,7 +129,8 @@ final class ClusterItems: LiveCluster {
             if peer == dialer.selfID {
                 try? await own.watch { take($0, from: source) }
             } else {
-                try? await LiveRequest.watch.send(to: peer, dialer) { stream in
+                try? await dialer.withStream(.live, to: peer) { stream in
+                    try await stream.send(Peerbuild_Peer_V1_LiveRequest.with { $0.watch = true })
                     while let message = try await stream.receive() {
                         take(message, from: source)
                         delay = Self.retryDelay.first

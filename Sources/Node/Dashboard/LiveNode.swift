@@ -2,6 +2,7 @@ package import ClusterModel
 package import DashboardModel
 package import Cluster
 package import Interfaces
+internal import SwiftProtobuf
 internal import Tasks
 
 /// A node's share of the live page: it tells peers of itself, and shows its watchers the whole cluster.
@@ -58,8 +59,7 @@ package final class LiveNode: BuildAudience {
     ///
     /// - Throws: when the peer sends what no node would, and when too many nodes watch.
     package func serve(_ stream: any PeerStream) async throws {
-        let request = try await withTimeLimit(Self.requestLimit) { try await stream.receive() ?? [] }
-        switch try LiveRequest(decoding: request ?? []) {
+        switch try await stream.receive(Peerbuild_Peer_V1_LiveRequest.self, timeout: Self.requestLimit).request {
         case .watch:
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
@@ -68,11 +68,13 @@ package final class LiveNode: BuildAudience {
                 group.addTask { _ = try await stream.receive() }
                 try await group.next()
             }
-        case .costs(let keys):
-            var answer = ByteWriter(capacity: keys.count * 4)
-            for key in keys { answer.append(savings.milliseconds(of: key)) }
-            try await stream.send(answer.bytes)
-        case .address: try await stream.send(Array(((try? links.own.outcome?.get().address) ?? "").utf8))
+        case .costs(let costs) where costs.keys.count <= SavingsStore.keysMax:
+            let milliseconds = try costs.keys.map { savings.milliseconds(of: try PeerMessage.digest($0)) }
+            try await stream.send(Peerbuild_Peer_V1_LiveResponse.with { $0.milliseconds = milliseconds })
+        case .address:
+            let address = (try? links.own.outcome?.get().address) ?? ""
+            try await stream.send(Peerbuild_Peer_V1_LiveResponse.with { $0.address = address })
+        case .costs, nil: throw PeerCallError.malformed("an invalid dashboard request")
         }
         await stream.finish()
     }

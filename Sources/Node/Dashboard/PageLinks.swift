@@ -3,6 +3,7 @@ internal import Foundation
 internal import Gossip
 internal import Cluster
 internal import Interfaces
+internal import SwiftProtobuf
 internal import Synchronization
 
 /// Chooses the address that a build's link names.
@@ -37,16 +38,16 @@ final class PageLinks: Sendable {
         if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.asked < Self.memory {
             return known.address
         }
-        let answer = await LiveRequest.address.answer(of: peer.id, dialer, within: Self.answerLimit)
-        let address = answer.flatMap { Self.address($0, isOnThisMachine: Self.isLoopback(peer.address.host)) }
+        let response: Peerbuild_Peer_V1_LiveResponse? = try? await dialer.call(
+            .live, at: peer.id, Peerbuild_Peer_V1_LiveRequest.with { $0.address = true }, timeout: Self.answerLimit)
+        let address = response.flatMap { Self.address($0.address, isOnThisMachine: Self.isLoopback(peer.address.host)) }
         neighbour.withLock { $0 = (peer.id, address, .now) }
         return address
     }
 
     /// A peer's address, if it is one that this node's client can open.
-    private static func address(_ bytes: [UInt8], isOnThisMachine: Bool) -> String? {
-        let text = String(decoding: bytes, as: UTF8.self)
-        guard bytes.count <= addressBytesMax, bytes.allSatisfy({ (0x21..<0x7F).contains($0) }),
+    private static func address(_ text: String, isOnThisMachine: Bool) -> String? {
+        guard text.utf8.count <= addressBytesMax, text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) }),
             let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()
         else { return nil }
         return isOnThisMachine || !isLoopback(host) ? text : nil

@@ -5,6 +5,7 @@ internal import DashboardModel
 internal import OCI
 internal import Cluster
 internal import Interfaces
+internal import SwiftProtobuf
 internal import Synchronization
 
 /// Counts what the builds of this node did not have to do, and keeps that over a restart.
@@ -13,6 +14,8 @@ final class SavingsStore: Sendable {
     private static let answerLimit = Duration.seconds(3)
     /// Holders that are asked for one build, those with the most keys first.
     private static let holdersMax = 8
+    /// The maximum number of keys in one request to a holder.
+    static let keysMax = 1_024
 
     private let path: String
     private let costs: StepCosts
@@ -63,11 +66,12 @@ final class SavingsStore: Sendable {
             }
         }
         for (holder, all) in wanted.sorted(by: { $0.value.count > $1.value.count }).prefix(Self.holdersMax) {
-            let indices = all.filter { known[$0] == 0 }.prefix(LiveRequest.keysMax)
+            let indices = all.filter { known[$0] == 0 }.prefix(Self.keysMax)
             guard !indices.isEmpty else { continue }
-            let request = LiveRequest.costs(indices.map { keys[$0] })
-            var answer = ByteReader(await request.answer(of: holder, dialer, within: Self.answerLimit) ?? [])
-            for index in indices { known[index] = (try? answer.read(UInt32.self)) ?? 0 }
+            let request = Peerbuild_Peer_V1_LiveRequest.with { $0.costs.keys = indices.map { Data(keys[$0].bytes) } }
+            let response: Peerbuild_Peer_V1_LiveResponse? = try? await dialer.call(
+                .live, at: holder, request, timeout: Self.answerLimit)
+            for (index, milliseconds) in zip(indices, response?.milliseconds ?? []) { known[index] = milliseconds }
         }
         return known.reduce(0) { $0 + Int64($1) }
     }

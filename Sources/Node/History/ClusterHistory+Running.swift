@@ -1,3 +1,4 @@
+internal import Cluster
 package import Interfaces
 
 /// The history knows where builds run: only its home has the entry of a build that has not ended.
@@ -9,7 +10,7 @@ extension ClusterHistory: ClusterBuilds {
 
     package func stopOrphans(of reference: String) async -> Bool {
         let wereHere = own.stopOrphans(reference)
-        return await peers.change(.stopOrphans(reference: reference)) || wereHere
+        return await peers.change(.stopOrphans(reference)) || wereHere
     }
 
     package func otherCoordinators() async -> [(id: String, address: String)] {
@@ -25,6 +26,6 @@ extension ClusterHistory: ClusterBuilds {
 
     package func cancel(_ reference: String) async {
         try? await own.builds.outcome?.get().cancel(reference)
-        _ = await peers.change(.cancel(reference: reference))
+        _ = await peers.change(.cancel(reference))
     }
 }

@@ -5,6 +5,7 @@ package import Logging
 package import OCI
 package import Cluster
 package import Interfaces
+internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
@@ -161,9 +162,9 @@ package final class ClusterHistory: BuildHistory {
 
     package func entries(of references: [String]) async -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
-        for start in stride(from: 0, to: references.count, by: HistoryRequest.referencesMax) {
-            let some = Array(references[start..<min(references.count, start + HistoryRequest.referencesMax)])
-            entries += HistoryMerge.merged(await peers.entries(of: some) + [some.compactMap(store.entry(of:))])
+        for start in stride(from: 0, to: references.count, by: HistoryPeers.referencesMax) {
+            let some = Array(references[start..<min(references.count, start + HistoryPeers.referencesMax)])
+            entries += HistoryMerge.merged(await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }
         return entries
     }
@@ -172,13 +173,13 @@ package final class ClusterHistory: BuildHistory {
 
     package func pin(_ reference: String, _ isPinned: Bool) async throws -> Bool {
         let isKnownHere = try store.pin(reference, isPinned)
-        return await peers.change(.pin(reference: reference, isPinned)) || isKnownHere
+        return await peers.change(isPinned ? .pin(reference) : .unpin(reference)) || isKnownHere
     }
 
     package func delete(_ reference: String) async throws -> Bool {
         let now = UnixTime.now()
         let isKnownHere = try store.delete(reference, at: now)
-        return await peers.change(.delete(reference: reference, at: now)) || isKnownHere
+        return await peers.change(.delete(.with { ($0.reference, $0.time) = (reference, now) })) || isKnownHere
     }
 
     // MARK: Blobs

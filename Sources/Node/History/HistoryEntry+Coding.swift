@@ -1,4 +1,6 @@
+internal import Cluster
 package import ClusterModel
+internal import Foundation
 internal import OCI
 package import Interfaces
 
@@ -53,28 +55,26 @@ extension HistoryEntry {
         try reader.finish()
     }
 
-    /// Packs entries into messages, several into one.
-    static func messages(of entries: [HistoryEntry]) -> [[UInt8]] {
-        var (messages, writer) = ([[UInt8]](), ByteWriter())
+    /// Packs entries into as few responses as fit the message limit.
+    static func responses(of entries: [HistoryEntry]) -> [HistoryResponse] {
+        var responses: [HistoryResponse] = []
+        var bytes = Int.max
         for entry in entries {
-            writer.appendBlock(entry.encoded())
-            // The longest entry still fits behind that.
-            guard writer.bytes.count >= PeerStreamLimits.messageBytesMax / 4 else { continue }
-            messages.append(writer.bytes)
-            writer = ByteWriter()
+            // The largest entry still fits after this many bytes.
+            if bytes >= PeerStreamLimits.messageBytesMax / 4 {
+                responses.append(HistoryResponse())
+                bytes = 0
+            }
+            let encoded = entry.encoded()
+            responses[responses.count - 1].entries.append(Data(encoded))
+            bytes += encoded.count + 4
         }
-        return writer.bytes.isEmpty ? messages : messages + [writer.bytes]
+        return responses
     }
 
-    /// Reads what `messages` packed; an entry that this version cannot read does not cost the others.
-    static func entries(in message: [UInt8]) throws(CodecError) -> [HistoryEntry] {
-        var reader = ByteReader(message)
-        var entries: [HistoryEntry] = []
-        while reader.remaining > 0 {
-            let block = try reader.readBlock("entry", limit: PeerStreamLimits.messageBytesMax)
-            if let entry = try? HistoryEntry(decoding: block) { entries.append(entry) }
-        }
-        return entries
+    /// Unpacks a response, and skips entries that cannot be decoded.
+    static func entries(in response: HistoryResponse) -> [HistoryEntry] {
+        response.entries.compactMap { try? HistoryEntry(decoding: [UInt8]($0)) }
     }
 
     private static func number(_ reader: inout ByteReader, _ field: String) throws(CodecError) -> Int64 {

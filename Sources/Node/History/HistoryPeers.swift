@@ -1,13 +1,17 @@
 internal import ClusterModel
 internal import ContentStore
+internal import Foundation
 internal import Gossip
 internal import Logging
 internal import OCI
 internal import Cluster
 internal import Interfaces
-internal import Tasks
+internal import SwiftProtobuf
 
-/// What a node asks of other nodes about the history; nodes of versions without one are passed over.
+typealias HistoryRequest = Peerbuild_Peer_V1_HistoryRequest
+typealias HistoryResponse = Peerbuild_Peer_V1_HistoryResponse
+
+/// The client side of the `history` service.
 struct HistoryPeers: Sendable {
     /// A node that does not answer in this time has nothing to say: clients wait for the slowest.
     static let answerLimit = Duration.seconds(3)
@@ -17,6 +21,11 @@ struct HistoryPeers: Sendable {
     static let copyBytesMax: Int64 = 256 << 20
     /// Nodes that are asked where they listen for clients, and addresses that count of each.
     static let coordinatorsMax = 8
+
+    /// The maximum number of build references in one request.
+    static let referencesMax = 64
+    /// The maximum number of blob or log bytes in one message.
+    static let pieceBytesMax = PeerStreamLimits.messageBytesMax - 16
 
     let dialer: any PeerDialer
     let logger: Logger
@@ -32,38 +41,36 @@ struct HistoryPeers: Sendable {
         await askAll { peer, stream in
             // 0 is no mark.
             let known = marks[peer] ?? 0
-            try await stream.send(HistoryRequest.outlines(known: known).encoded())
-            guard let first = try await stream.receive() else { throw PeerCallError.ended }
-            var reader = ByteReader(first)
-            let mark = try reader.read(UInt64.self)
+            try await stream.send(HistoryRequest.with { $0.outlines = known })
+            let mark = try await stream.receive(HistoryResponse.self).mark
             guard mark != known else { return Answer(mark: mark) }
             return Answer(
                 mark: mark, outlines: try await Self.entries(on: stream, atMost: HistoryLimits.entriesMax * 2))
         }
     }
 
-    /// What each live node has of at most `HistoryRequest.referencesMax` references.
-    func entries(of references: [String]) async -> [[HistoryEntry]] {
+    /// What each live node has of at most `referencesMax` references.
+    func entries(of references: [String]) async -> [(peer: PeerID, answer: [HistoryEntry])] {
         await askAll { _, stream in
-            try await stream.send(HistoryRequest.entries(references).encoded())
+            try await stream.send(HistoryRequest.with { $0.entries.references = references })
             return try await Self.entries(on: stream, atMost: references.count)
-        }.map(\.answer)
+        }
     }
 
     private static func entries(on stream: any PeerStream, atMost count: Int) async throws -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
         while let message = try await stream.receive() {
-            entries += try HistoryEntry.entries(in: message)
+            entries += HistoryEntry.entries(in: try HistoryResponse(serializedBytes: message))
             guard entries.count <= count else { throw PeerCallError.malformed("more than \(count) build records") }
         }
         return entries
     }
 
     /// Whether a live node knows the reference, after all have done what `request` says.
-    func change(_ request: HistoryRequest) async -> Bool {
+    func change(_ request: HistoryRequest.OneOf_Request) async -> Bool {
         await askAll { _, stream in
-            try await stream.send(request.encoded())
-            return try await stream.receive() == [1]
+            try await stream.send(HistoryRequest.with { $0.request = request })
+            return try await stream.receive(HistoryResponse.self).found
         }.contains { $0.answer }
     }
 
@@ -77,7 +84,7 @@ struct HistoryPeers: Sendable {
 
     /// A part of a blob of another node; its bytes are not checked before the client has all of them.
     func read(_ blob: Digest, from offset: Int64, count: Int, at peer: PeerID) async throws -> [UInt8] {
-        try await ask(peer, Self.answerLimit, .control) { stream in
+        try await dialer.withStream(.history, to: peer, timeout: Self.answerLimit) { stream in
             try await Self.piece(of: blob, from: offset, count: count, on: stream).bytes
         }
     }
@@ -85,33 +92,34 @@ struct HistoryPeers: Sendable {
     private static func piece(
         of blob: Digest, from offset: Int64, count: Int, on stream: any PeerStream
     ) async throws -> (size: Int64, bytes: [UInt8]) {
-        let count = min(count, HistoryRequest.pieceBytesMax)
-        try await stream.send(HistoryRequest.read(blob, offset: offset, count: count).encoded())
-        guard let answer = try await stream.receive() else { throw PeerCallError.ended }
-        var reader = ByteReader(answer)
-        guard let size = Int64(exactly: try reader.read(UInt64.self)), reader.remaining <= count else {
-            throw PeerCallError.malformed("a part of a blob of another length")
+        let count = min(count, Self.pieceBytesMax)
+        try await stream.send(
+            HistoryRequest.with {
+                $0.read = .with { ($0.digest, $0.offset, $0.count) = (Data(blob.bytes), max(0, offset), Int64(count)) }
+            })
+        let response = try await stream.receive(HistoryResponse.self)
+        guard response.size >= 0, response.data.count <= count else {
+            throw PeerCallError.malformed("a part of a blob with a wrong length")
         }
-        return (size, try reader.read(count: reader.remaining))
+        return (response.size, [UInt8](response.data))
     }
 
     /// Gives a record with its blobs to another node.
     func copy(_ entry: HistoryEntry, from blobs: ContentStore, to peer: PeerID) async throws {
-        let stored = try await ask(peer, Self.copyLimit, .prefetch) { stream in
-            try await stream.send(HistoryRequest.store(entry).encoded())
+        try await dialer.withStream(.history, to: peer, priority: .prefetch, timeout: Self.copyLimit) { stream in
+            try await stream.send(HistoryRequest.with { $0.store = Data(entry.encoded()) })
             for blob in entry.blobs {
                 let reader = try blobs.reader(of: blob.digest)
                 var offset: Int64 = 0
                 while offset < blob.size {
-                    let piece = try reader.bytes(at: offset, count: HistoryRequest.pieceBytesMax)
+                    let piece = try reader.bytes(at: offset, count: Self.pieceBytesMax)
                     guard !piece.isEmpty else { throw PeerCallError.malformed("a blob that ended early") }
                     try await stream.send(piece)
                     offset += Int64(piece.count)
                 }
             }
-            return try await stream.receive() == [1]
+            _ = try await stream.receive(HistoryResponse.self)
         }
-        guard stored else { throw PeerCallError.ended }
     }
 
     /// Writes the log of a build that another node leads, until the build has ended; the link's pings limit the wait.
@@ -131,8 +139,6 @@ struct HistoryPeers: Sendable {
                 try await write(piece)
             }
             throw PeerCallError.ended
-        } onCancel: {
-            stream.reset()
         }
     }
 
@@ -140,12 +146,10 @@ struct HistoryPeers: Sendable {
     func clientAddresses() async -> [(id: String, address: String)] {
         let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.coordinatorsMax))
         let answers = await askAll(members) { _, stream -> [String] in
-            try await stream.send(HistoryRequest.addresses.encoded())
-            var addresses: [String] = []
-            while addresses.count < Self.coordinatorsMax, let bytes = try await stream.receive() {
-                addresses.append(String(decoding: bytes.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self))
+            try await stream.send(HistoryRequest.with { $0.addresses = true })
+            return try await stream.receive(HistoryResponse.self).addresses.prefix(Self.homesMax).map {
+                String(decoding: $0.utf8.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self)
             }
-            return addresses
         }
         return members.flatMap { member in
             (answers.first { $0.peer == member.id }?.answer ?? []).map {
@@ -171,8 +175,8 @@ struct HistoryPeers: Sendable {
             for member in members ?? dialer.livePeers {
                 group.addTask {
                     do {
-                        let answer = try await ask(member.id, Self.answerLimit, .control) { stream in
-                            try await body(member.id, stream)
+                        let answer = try await dialer.withStream(.history, to: member.id, timeout: Self.answerLimit) {
+                            try await body(member.id, $0)
                         }
                         return (member.id, answer)
                     } catch {
@@ -186,21 +190,6 @@ struct HistoryPeers: Sendable {
             var answers: [(peer: PeerID, answer: Answer)] = []
             for await answer in group { if let answer { answers.append(answer) } }
             return answers
-        }
-    }
-
-    private func ask<Answer: Sendable>(
-        _ peer: PeerID, _ limit: Duration, _ priority: StreamPriority,
-        _ body: @escaping @Sendable (any PeerStream) async throws -> Answer
-    ) async throws -> Answer {
-        try await withTimeLimit(limit, orThrow: PeerCallError.timedOut(service: "history", peer)) {
-            let stream = try await dialer.open(.history, to: peer, priority: priority)
-            return try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                return try await body(stream)
-            } onCancel: {
-                stream.reset()
-            }
         }
     }
 }

@@ -1,8 +1,10 @@
 package import ClusterModel
 internal import ContentStore
+internal import Foundation
 internal import OCI
 internal import Cluster
 internal import Interfaces
+internal import SwiftProtobuf
 internal import Tasks
 
 /// Answers what other nodes ask about the history; only from what is here, so that no question goes in circles.
@@ -17,38 +19,34 @@ package struct HistoryServer: Sendable {
     ///
     /// - Throws: when the peer sends what no node would, or the disk fails.
     package func serve(_ stream: any PeerStream) async throws {
-        switch try HistoryRequest(decoding: try await next(on: stream)) {
+        var response = HistoryResponse()
+        switch try await stream.receive(HistoryRequest.self, timeout: Self.silenceLimit).request {
         case .outlines(let known):
-            // Before the list: what changes meanwhile is sent again next time.
-            let mark = store.mark
-            var answer = ByteWriter(capacity: 8)
-            answer.append(mark)
-            try await stream.send(answer.bytes)
-            if mark != known { try await send(store.outlines(), on: stream) }
-        case .entries(let references): try await send(references.compactMap(store.entry(of:)), on: stream)
-        case .store(let entry):
-            try await take(entry, from: stream)
-            try await stream.send([1])
-        case .read(let digest, let offset, let count):
-            // A damaged blob is deleted, and then not found.
-            if offset == 0 { _ = try await store.blobs.hasIntact(digest) }
+            // Read before the list, so that a concurrent change is sent again next time.
+            response.mark = store.mark
+            try await stream.send(response)
+            return try await send(response.mark == known ? [] : store.outlines(), on: stream)
+        case .entries(let query) where query.references.count <= HistoryPeers.referencesMax:
+            return try await send(query.references.compactMap(store.entry(of:)), on: stream)
+        case .follow(let build): return try await send(logOf: build.reference, created: build.time, on: stream)
+        case .store(let entry): try await take(HistoryEntry(decoding: [UInt8](entry)), from: stream)
+        case .read(let read) where read.offset >= 0 && (0...Int64(HistoryPeers.pieceBytesMax)).contains(read.count):
+            let digest = try PeerMessage.digest(read.digest)
+            // This deletes a corrupt blob, so that the read fails.
+            if read.offset == 0 { _ = try await store.blobs.hasIntact(digest) }
             let reader = try store.blobs.reader(of: digest)
-            var answer = ByteWriter(capacity: count + 8)
-            answer.append(UInt64(reader.size))
-            answer.append(contentsOf: try reader.bytes(at: offset, count: count))
-            try await stream.send(answer.bytes)
-        case .delete(let reference, let time):
-            try await stream.send([try store.delete(reference, at: time) ? 1 : 0])
-        case .pin(let reference, let isPinned):
-            try await stream.send([try store.pin(reference, isPinned) ? 1 : 0])
-        case .follow(let reference, let created): try await send(logOf: reference, created: created, on: stream)
-        case .cancel(let reference):
-            try await own.builds.outcome?.get().cancel(reference)
-            try await stream.send([1])
-        case .stopOrphans(let reference): try await stream.send([own.stopOrphans(reference) ? 1 : 0])
-        case .addresses:
-            for address in try own.addresses.outcome?.get() ?? [] { try await stream.send(Array(address.utf8)) }
+            (response.size, response.data) = (reader.size, Data(try reader.bytes(at: read.offset, count: Int(read.count))))
+        case .delete(let build):
+            let reference = try PeerMessage.text(build.reference, bytesMax: HistoryEntry.referenceBytesMax)
+            response.found = try store.delete(reference, at: max(0, build.time))
+        case .pin(let reference): response.found = try store.pin(reference, true)
+        case .unpin(let reference): response.found = try store.pin(reference, false)
+        case .cancel(let reference): try await own.builds.outcome?.get().cancel(reference)
+        case .stopOrphans(let reference): response.found = own.stopOrphans(reference)
+        case .addresses: response.addresses = try own.addresses.outcome?.get() ?? []
+        case .entries, .read, nil: throw PeerCallError.malformed("an invalid history request")
         }
+        try await stream.send(response)
         await stream.finish()
     }
 
@@ -58,8 +56,8 @@ package struct HistoryServer: Sendable {
             defer { group.cancelAll() }
             group.addTask {
                 try await builds.follow(reference, created: created) { log in
-                    for start in stride(from: 0, to: log.count, by: HistoryRequest.pieceBytesMax) {
-                        try await stream.send(Array(log[start...].prefix(HistoryRequest.pieceBytesMax)))
+                    for start in stride(from: 0, to: log.count, by: HistoryPeers.pieceBytesMax) {
+                        try await stream.send(Array(log[start...].prefix(HistoryPeers.pieceBytesMax)))
                     }
                 }
                 try await stream.send([])
@@ -69,14 +67,16 @@ package struct HistoryServer: Sendable {
             group.addTask { _ = try await stream.receive() }
             try await group.next()
         }
+        await stream.finish()
     }
 
     private func send(_ entries: [HistoryEntry], on stream: any PeerStream) async throws {
-        for message in HistoryEntry.messages(of: entries) { try await stream.send(message) }
+        for response in HistoryEntry.responses(of: entries) { try await stream.send(response) }
+        await stream.finish()
     }
 
     private func next(on stream: any PeerStream) async throws -> [UInt8] {
-        let silent = PeerCallError.malformed("nothing for \(Self.silenceLimit)")
+        let silent = PeerCallError.idle(Self.silenceLimit)
         let message = try await withTimeLimit(Self.silenceLimit, orThrow: silent) { try await stream.receive() }
         guard let message else { throw PeerCallError.ended }
         return message

@@ -27,10 +27,8 @@ package struct BuildScope: Sendable {
     /// The header for a call that is made now; empty without a trace.
     package static var traceparent: String { current?.span?.traceparent ?? "" }
 
-    /// Runs `body` for a build that a peer has named.
-    package static func joining<Value>(
-        _ build: String, traceparent: String, _ body: () async throws -> Value
-    ) async rethrows -> Value {
+    /// Runs `body` for a build that a peer has named, below the current span.
+    package static func joining<Value>(_ build: String, _ body: () async throws -> Value) async rethrows -> Value {
         let scope = BuildScope(build: build, traceparent: traceparent, spans: current?.spans)
         return try await $current.withValue(scope) { try await body() }
     }

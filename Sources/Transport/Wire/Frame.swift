@@ -1,6 +1,6 @@
 /// What a record of a link holds: frames of type 1, stream 4, length 3, data.
 enum FrameType: UInt8 {
-    /// Opens a stream; data is its priority (1 byte) and the service's name.
+    /// Opens a stream; data is its priority (1 byte), the service's name, and optionally a zero byte and a traceparent.
     case open = 1
     /// The last part of a message, or all of it.
     case dataEnd = 2

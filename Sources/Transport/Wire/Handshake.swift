@@ -1,23 +1,25 @@
 internal import ClusterKeys
+internal import ClusterModel
 internal import Sodium
 
 /// The start of a link: three messages after which each side knows that the other has the cluster key and its identity.
 ///
 /// ```
-/// 1  dialer → listener   magic 4, ciphers 1, key id 1, cluster tag 2, e 32, mac 32 (keyed with the cluster key)
-/// 2  listener → dialer   cipher 1, e 32, sealed { public key 32, boot id 8, signature 64 }
+/// 1  dialer → listener   magic 4, ciphers 1, key id 1, versions 2, e 32, mac 32 (keyed with the cluster key)
+/// 2  listener → dialer   cipher 1, versions 2, e 32, sealed { public key 32, boot id 8, signature 64 }
 /// 3  dialer → listener   sealed { public key 32, boot id 8, signature 64 }
 /// ```
-/// The magic holds the version: nodes of versions that do not understand each other find that out at once. ciphers are
-/// bits, one for each that the dialer can do; the listener takes the best that both can. Nobody in between can change
-/// either unseen, as both are part of what is hashed. e are X25519 keys of this handshake only. Sealing keys come from the cluster key, the shared secret and the hash of
-/// everything said before; signatures cover that hash and the signer's role. All messages have fixed lengths, so nothing
-/// is allocated by a stranger's word.
+/// `versions` are the oldest and the newest protocol version of the sender. This layout must stay the same in all
+/// releases, so that any two nodes can compare their versions. `ciphers` has one bit per cipher that the dialer supports;
+/// the listener picks the best common one. Both are part of the transcript hash, so tampering is detected. `e` is an
+/// ephemeral X25519 key. Sealing keys derive from the cluster key, the shared secret and the transcript hash; signatures
+/// cover that hash and the signer's role. All messages have fixed lengths, so a stranger cannot cause an allocation.
 struct Handshake {
     /// What a finished handshake gives.
     struct Result {
         let peerPublicKey: [UInt8]
         let peerBootID: UInt64
+        let peerVersions: ProtocolVersions
         /// The key of the ring that both sides used.
         let key: KeyFingerprint
         /// Which of the ring's keys both have.
@@ -29,7 +31,7 @@ struct Handshake {
     enum Fault: Error, Equatable, CustomStringConvertible {
         /// Another cluster key or name, or no PeerBuild node at all.
         case wrongKey
-        /// A PeerBuild node of another version.
+        /// A PeerBuild node with another handshake format.
         case otherVersion
         /// The peer can do none of this node's ciphers, or chose one that it was not offered.
         case noCipher
@@ -39,7 +41,7 @@ struct Handshake {
         var description: String {
             switch self {
             case .wrongKey: "it does not have this cluster's key"
-            case .otherVersion: "it speaks another version of the peer link"
+            case .otherVersion: "it runs an incompatible PeerBuild release"
             case .noCipher: "it has no cipher in common with this node"
             case .unproved: "it did not prove its identity"
             }
@@ -60,7 +62,7 @@ struct Handshake {
         case nothing
     }
 
-    private static let magic = Array("PBL2".utf8)
+    private static let magic = Array("PBL3".utf8)
     private static let macBytes = 32
     private static let keyBytes = EphemeralKeyPair.publicKeyBytes
     private static let helloBytes = magic.count + 4 + keyBytes + macBytes
@@ -72,6 +74,8 @@ struct Handshake {
     private let clusterName: [UInt8]
     private let ring: ClusterKeyRing
     private let ciphers: [RecordAlgorithm]
+    private let versions: ProtocolVersions
+    private var peerVersions = ProtocolVersions(oldest: 0, newest: 0)
     private let ephemeral: EphemeralKeyPair
     private var key: ClusterKey
     private var transcript: [UInt8]
@@ -86,6 +90,7 @@ struct Handshake {
         clusterName = Array(configuration.clusterName.utf8)
         ring = configuration.keys
         ciphers = configuration.ciphers
+        versions = configuration.versions
         ephemeral = try EphemeralKeyPair()
         key = configuration.dialKey ?? configuration.keys.primary
         transcript = Array("peerbuild link 2 ".utf8) + clusterName
@@ -96,7 +101,7 @@ struct Handshake {
     var bytesWanted: Int {
         switch expecting {
         case .hello: Self.helloBytes
-        case .reply: 1 + Self.keyBytes + Self.proofBytes
+        case .reply: 3 + Self.keyBytes + Self.proofBytes
         case .proof: Self.proofBytes
         case .nothing: 0
         }
@@ -104,8 +109,7 @@ struct Handshake {
 
     /// The dialer's first message.
     mutating func hello() -> [UInt8] {
-        var message = Self.magic + [ciphers.reduce(0) { $0 | $1.bit }, key.id]
-        message.append(number: tag(of: key))
+        var message = Self.magic + [ciphers.reduce(0) { $0 | $1.bit }, key.id, versions.oldest, versions.newest]
         message += ephemeral.publicKey
         message += mac(of: message, key: key)
         transcript += message
@@ -141,18 +145,19 @@ struct Handshake {
         key = match
         guard let best = ciphers.first(where: { $0.bit & body[Self.magic.count] != 0 }) else { throw Fault.noCipher }
         algorithm = best
+        peerVersions = ProtocolVersions(oldest: body[Self.magic.count + 2], newest: body[Self.magic.count + 3])
         transcript += message
         guard let secret = try ephemeral.exchange(with: Array(body.suffix(Self.keyBytes))) else { throw Fault.wrongKey }
         shared = secret
-        let opening = [best.rawValue] + ephemeral.publicKey
+        let opening = [best.rawValue, versions.oldest, versions.newest] + ephemeral.publicKey
         transcript += opening
         expecting = .proof
         return opening + (try proof())
     }
 
     private mutating func prove(after message: [UInt8]) throws -> (answer: [UInt8], result: Result?) {
-        let opening = message.prefix(1 + Self.keyBytes)
-        guard message.count == bytesWanted, let secret = try ephemeral.exchange(with: Array(opening.dropFirst())) else {
+        let opening = message.prefix(3 + Self.keyBytes)
+        guard message.count == bytesWanted, let secret = try ephemeral.exchange(with: Array(opening.dropFirst(3))) else {
             throw Fault.wrongKey
         }
         shared = secret
@@ -160,6 +165,7 @@ struct Handshake {
         let peer = try readProof(message[opening.endIndex...], of: .listener)
         guard let chosen = ciphers.first(where: { $0.rawValue == opening.first }) else { throw Fault.noCipher }
         algorithm = chosen
+        peerVersions = ProtocolVersions(oldest: message[1], newest: message[2])
         let answer = try proof()
         expecting = .nothing
         return (answer, try finish(peer))
@@ -184,22 +190,20 @@ struct Handshake {
             let range = try handshakeKey(of: sender).open(
                 &message, range: 0..<message.count, nonce: Self.zeroNonce, authenticating: clusterName)
         else { throw Fault.wrongKey }
-        var reader = ByteReader(message, in: range)
-        guard let publicKey = reader.take(NodeIdentity.publicKeyBytes), let boot = reader.number(UInt64.self),
-            let signature = reader.take(NodeIdentity.signatureBytes)
-        else { throw Fault.unproved }
+        var reader = ByteReader(Array(message[range]))
+        let (publicKey, boot) = (try reader.read(count: NodeIdentity.publicKeyBytes), try reader.read(UInt64.self))
         let signed = statement(of: sender, publicKeyAndBoot: Array(message[..<(NodeIdentity.publicKeyBytes + 8)]))
-        guard NodeIdentity.verify(Array(signature), of: signed, publicKey: Array(publicKey)) else {
-            throw Fault.unproved
-        }
+        guard NodeIdentity.verify(try reader.read(count: NodeIdentity.signatureBytes), of: signed, publicKey: publicKey)
+        else { throw Fault.unproved }
         transcript += sealed
-        return (Array(publicKey), boot)
+        return (publicKey, boot)
     }
 
     private func finish(_ peer: (key: [UInt8], boot: UInt64)) throws -> Result {
         Result(
-            peerPublicKey: peer.key, peerBootID: peer.boot, key: key.fingerprint, clusterKeyID: key.id,
-            sealing: RecordCipher(key: try recordKey(role)), opening: RecordCipher(key: try recordKey(role.other)))
+            peerPublicKey: peer.key, peerBootID: peer.boot, peerVersions: peerVersions, key: key.fingerprint,
+            clusterKeyID: key.id, sealing: RecordCipher(key: try recordKey(role)),
+            opening: RecordCipher(key: try recordKey(role.other)))
     }
 
     // MARK: Keys
@@ -229,11 +233,6 @@ struct Handshake {
     private func mac(of message: [UInt8], key: ClusterKey) -> [UInt8] {
         KeyedHash.hash(
             Array("peerbuild link 2 hello ".utf8) + clusterName + [0] + message, key: key.secret, count: Self.macBytes)
-    }
-
-    private func tag(of key: ClusterKey) -> UInt16 {
-        let hash = KeyedHash.hash(Array("cluster tag ".utf8) + clusterName, key: key.secret)
-        return UInt16(hash[0]) << 8 | UInt16(hash[1])
     }
 }
 

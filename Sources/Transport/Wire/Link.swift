@@ -17,6 +17,7 @@ final class Link {
     /// Set once the handshake is over.
     private(set) var peer: PeerID?
     private(set) var bootID: UInt64 = 0
+    private(set) var protocolVersion: UInt8 = 0
     var lastHeard: ContinuousClock.Instant
     var isPingPending = false
     /// The connection is up; the handshake may not be over.
@@ -48,9 +49,10 @@ final class Link {
     }
 
     /// The handshake is over.
-    func establish(peer: PeerID, bootID: UInt64, at now: ContinuousClock.Instant) {
+    func establish(peer: PeerID, bootID: UInt64, protocolVersion: UInt8, at now: ContinuousClock.Instant) {
         self.peer = peer
         self.bootID = bootID
+        self.protocolVersion = protocolVersion
         idleSince = now
     }
 

@@ -32,9 +32,7 @@ final class LinkJournal {
 
     /// Warns, unless the last line about this cause is younger than a minute.
     func warn(_ cause: Warning, _ text: @autoclosure () -> String, _ source: @autoclosure () -> String) {
-        guard let silent = warnings.due(cause, at: .now) else { return }
-        let more = silent > 0 ? "; \(silent) more since the last such line" : ""
-        logger.warning("\(text())\(more)", metadata: ["source": "\(source())", "cluster": "\(clusterName)"])
+        warnings.log(cause, to: logger, .warning, text(), ["source": "\(source())", "cluster": "\(clusterName)"])
     }
 }
 
@@ -42,6 +40,7 @@ final class LinkJournal {
 enum Warning: Hashable, Sendable {
     case datagrams(DatagramDrop)
     case connections
+    case incompatibleVersion
     case damagedLinks
     case violatedLinks
 }

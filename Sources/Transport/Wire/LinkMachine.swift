@@ -32,6 +32,8 @@ struct LinkMachine {
     private(set) var algorithm: RecordAlgorithm?
     /// Which of the ring's keys the peer proved to have.
     private(set) var clusterKeyID: UInt8?
+    /// The protocol versions of the peer, once the handshake is over.
+    private(set) var peerVersions = ProtocolVersions(oldest: 0, newest: 0)
     private(set) var sent = LinkReport.Direction()
     private(set) var received = LinkReport.Direction()
     var streams: StreamMultiplexer
@@ -98,6 +100,7 @@ struct LinkMachine {
         algorithm = result.sealing.algorithm
         clusterKeyID = result.clusterKeyID
         key = result.key
+        peerVersions = result.peerVersions
         let peer = PeerID(rawValue: NodeIdentity.id(ofPublicKey: result.peerPublicKey))
         return .events([.established(peer: peer, bootID: result.peerBootID)])
     }

@@ -1,12 +1,15 @@
 internal import ClusterModel
+internal import DequeModule
 
 /// One stream's state on a link.
 struct MuxStream {
     let service: String
     let priority: StreamPriority
+    /// The trace context of a stream that the peer opened.
+    var traceparent = ""
 
     // Outbound.
-    var queue = Fifo<[UInt8]>()
+    var queue = Deque<[UInt8]>()
     /// Bytes of the queue's first message that are framed already.
     var framed = 0
     /// Bytes in the queue that are not framed.
@@ -21,7 +24,7 @@ struct MuxStream {
     var partialCost = 0
     /// Bytes of the message that are still to come, as its first frame said; nil between messages.
     var partialRest: Int?
-    var messages = Fifo<(bytes: [UInt8], cost: Int)>()
+    var messages = Deque<(bytes: [UInt8], cost: Int)>()
     var messagesCost = 0
     var receiveCredit = WireLimits.windowBytes
     var owedCredit = 0
@@ -61,7 +64,7 @@ struct MuxStream {
     /// Forgets what was received.
     mutating func dropReceived() {
         dropPartial()
-        messages = Fifo()
+        messages = Deque()
         messagesCost = 0
     }
 

@@ -18,6 +18,8 @@ package struct PeerLinkConfiguration: Sendable {
     package var packetLimit = 1_200
     /// The key of the ring that a handshake is begun with, when it is not the first.
     var dialKey: ClusterKey?
+    /// The protocol versions that this node speaks.
+    package var versions = ProtocolVersions.supported
     /// Ciphers of links that this node uses, best first; one at least.
     package var ciphers = RecordAlgorithm.available
     /// Bytes a second of content that all links together send at most, pulls and prefetches; nil is no limit.

@@ -107,6 +107,10 @@ extension PeerLinks {
                             + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
                         link.address.host)
                 }
+            } else if fault == .otherVersion {
+                journal.warn(
+                    .incompatibleVersion, "\(link.address.host) is refused: \(fault); run the same release on both nodes",
+                    link.address.host)
             }
             fail(link, .handshakeFailed(address: link.address, reason: fault.description))
         case let fault as LinkFault:
@@ -131,7 +135,15 @@ extension PeerLinks {
         guard peer != own else {
             return fail(link, .handshakeFailed(address: link.address, reason: WireError.selfDialed))
         }
-        link.establish(peer: peer, bootID: bootID, at: now)
+        let (ours, theirs) = (configuration.versions, link.machine.peerVersions)
+        guard let version = ours.negotiate(with: theirs) else {
+            let error = WireError.incompatibleVersion(address: link.address, own: ours, peer: theirs)
+            journal.warn(.incompatibleVersion, error.description, link.address.host)
+            // Send the last handshake message, so that the peer logs the mismatch too.
+            link.pump(in: self)
+            return fail(link, error)
+        }
+        link.establish(peer: peer, bootID: bootID, protocolVersion: version, at: now)
         heardKeys.linkMade(
             with: link.machine.key, to: peer, at: link.address, sealing: configuration.keys.entries[0].fingerprint,
             now: now)

@@ -22,7 +22,8 @@ extension PeerLinks {
     ///
     /// - Throws: `WireError` or `CancellationError`.
     package func open(
-        _ service: String, to address: PeerAddress, expecting: PeerID?, priority: StreamPriority = .control
+        _ service: String, to address: PeerAddress, expecting: PeerID?, priority: StreamPriority = .control,
+        traceparent: String = ""
     ) async throws -> any PeerStream {
         guard (1...WireLimits.serviceNameBytesMax).contains(service.utf8.count) else {
             throw WireError.serviceNameTooLong(service)
@@ -35,7 +36,8 @@ extension PeerLinks {
             throw WireError.unexpectedPeer(address: address, expected: expecting, found: peer)
         }
         guard link.failure == nil else { throw link.failure ?? .stopped }
-        guard let id = try? link.machine.streams.open(service: service, priority: priority) else {
+        guard let id = try? link.machine.streams.open(service: service, priority: priority, traceparent: traceparent)
+        else {
             throw WireError.tooManyStreams(peer: peer, streamsMax: WireLimits.streamsMax)
         }
         journal.counted.count(service: service) { $0.streamsOpened += 1 }
@@ -63,7 +65,10 @@ extension PeerLinks {
         streams[handle] = StreamEntry(link: link, id: id, service: service, priority: priority)
         link.handles[id] = handle
         link.idleSince = nil
-        return (LinkStream(links: self, handle: handle), handle)
+        let stream = LinkStream(
+            links: self, handle: handle, protocolVersion: link.protocolVersion,
+            traceparent: link.machine.streams.streams[id]?.traceparent ?? "")
+        return (stream, handle)
     }
 
     func handle(_ event: StreamMultiplexer.Event, on link: Link) {

@@ -1,3 +1,5 @@
+package import Logging
+
 /// One log line per cause and minute, however often it happens.
 package struct RateLimitedLog<Cause: Hashable & Sendable>: Sendable {
     package static var interval: Duration { .seconds(60) }
@@ -18,5 +20,15 @@ package struct RateLimitedLog<Cause: Hashable & Sendable>: Sendable {
         }
         causes[cause]?.silent += 1
         return nil
+    }
+
+    /// Logs a line unless its cause had one within the last minute; the next line reports how many were suppressed.
+    package mutating func log(
+        _ cause: Cause, to logger: Logger, _ level: Logger.Level, _ text: @autoclosure () -> String,
+        _ metadata: @autoclosure () -> Logger.Metadata = [:], at now: ContinuousClock.Instant = .now
+    ) {
+        guard let suppressed = due(cause, at: now) else { return }
+        let more = suppressed > 0 ? "; \(suppressed) more since the last such line" : ""
+        logger.log(level: level, "\(text())\(more)", metadata: metadata())
     }
 }

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import DequeModule
 
 /// Which streams of peers are served at once: control always, of bulk a bounded number, blocking pulls first.
 ///
@@ -6,7 +7,7 @@ internal import ClusterModel
 struct ServingSlots {
     private let bulkMax: Int
     private(set) var running = 0
-    private var waiting = StreamPriority.allCases.map { _ in Fifo<UInt64>() }
+    private var waiting = StreamPriority.allCases.map { _ in Deque<UInt64>() }
 
     /// Serves at most `bulkMax` bulk streams at once.
     init(bulkMax: Int) { self.bulkMax = bulkMax }

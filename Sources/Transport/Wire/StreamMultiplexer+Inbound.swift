@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import DequeModule
 
 /// Frames in: everything here comes from a peer that has the key, and may still be wrong.
 extension StreamMultiplexer {
@@ -41,9 +42,10 @@ extension StreamMultiplexer {
         guard let priority = data.first.flatMap(StreamPriority.init(rawValue:)) else {
             throw .violation("a stream of unknown priority")
         }
-        guard (1...WireLimits.serviceNameBytesMax).contains(data.count - 1),
-            let service = String(validating: data.dropFirst(), as: UTF8.self)
-        else { throw .violation("service name of \(data.count - 1) bytes") }
+        let name = data.dropFirst().prefix { $0 != 0 }
+        guard (1...WireLimits.serviceNameBytesMax).contains(name.count),
+            let service = String(validating: name, as: UTF8.self)
+        else { throw .violation("service name of \(name.count) bytes") }
         lastPeer = id
         // Twice the opener's bound: here a stream lasts until it is read, there until it is sent.
         guard streams.count - ownCount < WireLimits.streamsMax * 2 else {
@@ -52,6 +54,8 @@ extension StreamMultiplexer {
             return []
         }
         streams[id] = MuxStream(service: service, priority: priority)
+        streams[id]?.traceparent = String(
+            decoding: data.dropFirst(name.count + 2).prefix(WireLimits.traceparentBytesMax), as: UTF8.self)
         return [.opened(stream: id, service: service, priority: priority)]
     }
 

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import DequeModule
 
 /// Frames out.
 extension StreamMultiplexer {

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import DequeModule
 
 /// The streams of one link: frames in, frames out, credit, turns.
 ///
@@ -43,8 +44,8 @@ struct StreamMultiplexer {
     var nextOwn: UInt32
     var lastPeer: UInt32 = 0
     var ownCount = 0
-    var control = Fifo<ControlFrame>()
-    var owedCredits = Fifo<UInt32>()
+    var control = Deque<ControlFrame>()
+    var owedCredits = Deque<UInt32>()
     var turns = TurnQueues()
     /// The newest ping that waits for its pong: one answer is enough.
     var owedPong: [UInt8]?
@@ -72,13 +73,16 @@ struct StreamMultiplexer {
 
     // MARK: Orders of this side
 
-    mutating func open(service: String, priority: StreamPriority = .control) throws(OpenFault) -> UInt32 {
+    mutating func open(
+        service: String, priority: StreamPriority = .control, traceparent: String = ""
+    ) throws(OpenFault) -> UInt32 {
         guard ownCount < WireLimits.streamsMax, nextOwn < UInt32.max - 2 else { throw .tooMany }
         let id = nextOwn
         nextOwn += 2
         ownCount += 1
         streams[id] = MuxStream(service: service, priority: priority)
-        enqueueControl(.open, stream: id, data: [priority.rawValue] + Array(service.utf8))
+        let context: [UInt8] = traceparent.isEmpty ? [] : [0] + traceparent.utf8.prefix(WireLimits.traceparentBytesMax)
+        enqueueControl(.open, stream: id, data: [priority.rawValue] + Array(service.utf8) + context)
         return id
     }
 
@@ -187,7 +191,7 @@ struct StreamMultiplexer {
         }
         change(id) {
             $0.isReset = true
-            $0.queue = Fifo()
+            $0.queue = Deque()
             $0.queuedBytes = 0
             if $0.isPeerFinished { $0.dropPartial() } else { $0.dropReceived() }
         }

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import DequeModule
 
 /// Which stream sends the next frame: the most urgent first, in turn among equals, and nobody for ever last.
 struct TurnQueues {
@@ -7,7 +8,7 @@ struct TurnQueues {
     /// Large enough that urgent streams keep 15 of 16 parts of a full link, small enough that others never look dead.
     static let patience = 16
 
-    private var queues = StreamPriority.allCases.map { _ in Fifo<UInt32>() }
+    private var queues = StreamPriority.allCases.map { _ in Deque<UInt32>() }
     /// Frames that went while somebody less urgent waited.
     private var passedOver = 0
 

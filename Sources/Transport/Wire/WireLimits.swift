@@ -22,6 +22,8 @@ package enum WireLimits {
     /// Streams that one side of a link may have open.
     package static let streamsMax = 1_024
     package static let serviceNameBytesMax = 64
+    /// The length of a W3C traceparent of version 00.
+    static let traceparentBytesMax = 55
     /// Services that are counted apart; further names are counted as "other".
     package static let countedServicesMax = 64
     /// Longest text of a record: one long frame and its header.

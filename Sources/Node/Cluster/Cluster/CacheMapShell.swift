@@ -274,16 +274,10 @@ package actor CacheMapShell {
 
     private func fetch(_ id: MapExchange.FetchID, from peer: PeerID, _ message: [UInt8]) async {
         do {
-            try await withTimeLimit(Self.fetchLimit, orThrow: PeerCallError.timedOut(service: "digests", peer)) {
-                let stream = try await self.cluster.open(.digests, to: peer)
-                try await withTaskCancellationHandler {
-                    defer { stream.reset() }
-                    try await stream.send(message)
-                    await stream.finish()
-                    while let part = try await stream.receive() { await self.fetched(id, part) }
-                } onCancel: {
-                    stream.reset()
-                }
+            try await cluster.withStream(.digests, to: peer, timeout: Self.fetchLimit) { stream in
+                try await stream.send(message)
+                await stream.finish()
+                while let part = try await stream.receive() { await self.fetched(id, part) }
             }
         } catch {
             logger.debug("a cache digest could not be fetched", metadata: ["from": "\(peer)", "error": "\(error)"])

@@ -2,6 +2,7 @@ package import ClusterModel
 package import Gossip
 package import Logging
 internal import Synchronization
+internal import Telemetry
 package import Wire
 
 /// A node's place in the cluster: tells the node's other parts what the membership says, and takes their word to it.
@@ -247,17 +248,16 @@ package actor ClusterShell: PeerDialer {
 
     /// One line per cause and minute, with how many went unsaid.
     private func log(_ cause: Cause, _ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata = [:]) {
-        guard let silent = causes.due(cause, at: .now) else { return }
-        logger.log(
-            level: level, "\(text)\(silent > 0 ? "; \(silent) more since the last such line" : "")",
-            metadata: metadata)
+        causes.log(cause, to: logger, level, text, metadata)
     }
 
     /// Says that a seed takes connections and ends them, as a node does that has another key; nil when it does not.
     ///
     /// A node tells a stranger nothing, so the reason is a guess.
     package func refusal(by seed: PeerAddress) -> String? {
-        guard case .handshakeFailed(_, let reason) = links.assumeIsolated({ $0.dialFailure(at: seed) }),
+        let failure = links.assumeIsolated { $0.dialFailure(at: seed) }
+        if let failure, case .incompatibleVersion = failure { return "cannot join a seed: \(failure)" }
+        guard case .handshakeFailed(_, let reason) = failure,
             reason != WireError.selfDialed, !reason.hasPrefix(WireError.silentHandshake)
         else { return nil }
         return "seed \(seed) refuses this node: it probably has another cluster key or cluster name (\(reason)); "
@@ -331,9 +331,11 @@ package actor ClusterShell: PeerDialer {
         guard let member = view.withLock({ $0.members[peer] }), member.isUp else {
             throw PeerCallError.unknownPeer(peer)
         }
+        let traceparent = BuildScope.traceparent
         return try await openUnlessCancelled { [self, links] in
             do {
-                return try await links.open(service.rawValue, to: member.address, expecting: peer, priority: priority)
+                return try await links.open(
+                    service.name, to: member.address, expecting: peer, priority: priority, traceparent: traceparent)
             } catch let error as WireError {
                 failedDials.withLock { _ = $0.insert(peer) }
                 throw error

@@ -166,13 +166,10 @@ package actor KeyShell {
     }
 
     private func logRefusal() {
-        guard let silent = causes.due(.ringRefused, at: .now) else { return }
-        logger.warning(
-            """
-            refused a peer's key ring, which would remove all keys of this node; \
-            find the node that makes such rings, stop it, then `peerbuild keys rotate`\
-            \(silent > 0 ? "; \(silent) more since the last such line" : "")
-            """)
+        causes.log(
+            .ringRefused, to: logger, .warning,
+            "refused a peer's key ring, which would remove all keys of this node; "
+                + "find the node that makes such rings, stop it, then `peerbuild keys rotate`")
     }
 
     private func words(_ cause: Rotation.Cause) -> String {
@@ -203,21 +200,10 @@ package actor KeyShell {
     private func carryOut(_ exchange: Exchange) async {
         let links = links
         do {
-            let answer = try await withTimeLimit(
-                Self.exchangeLimit,
-                orThrow: PeerCallError.timedOut(service: PeerService.keys.rawValue, exchange.peer)
-            ) {
-                let stream = try await links.open(
-                    PeerService.keys.rawValue, to: exchange.address, expecting: exchange.peer)
-                return try await withTaskCancellationHandler {
-                    defer { stream.reset() }
-                    try await stream.send(exchange.message)
-                    await stream.finish()
-                    guard let answer = try await stream.receive() else { throw PeerCallError.ended }
-                    return answer
-                } onCancel: {
-                    stream.reset()
-                }
+            let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
+            let answer = try await withTimeLimit(Self.exchangeLimit, orThrow: timedOut) {
+                try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
+                    .exchange(exchange.message)
             }
             handle(.exchangeAnswered(number: exchange.number, try ClusterKeyRing(decoding: answer)))
         } catch {

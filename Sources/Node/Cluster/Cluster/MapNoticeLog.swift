@@ -28,11 +28,7 @@ struct MapNoticeLog: Sendable {
         }
     }
 
-    /// With how many went unsaid.
     private mutating func log(_ cause: Cause, _ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata) {
-        guard let silent = causes.due(cause, at: .now) else { return }
-        logger.log(
-            level: level, "\(text)\(silent > 0 ? "; \(silent) more since the last such line" : "")",
-            metadata: metadata)
+        causes.log(cause, to: logger, level, text, metadata)
     }
 }

@@ -154,11 +154,9 @@ package actor StallMonitor {
 
     /// Whether full-size packets get to the peer and back in time.
     package func echo(_ peer: PeerID) async -> Bool {
-        let passed = try? await withTimeLimit(Self.echoTimeout) { [cluster] in
-            let stream = try await cluster.open(.echo, to: peer)
-            defer { stream.reset() }
+        let passed = try? await cluster.withStream(.echo, to: peer, timeout: Self.echoTimeout) { stream in
             // The peer finishes the stream when it has this node's payload.
-            return try await Self.exchange(on: stream, messages: 2)
+            try await Self.exchange(on: stream, messages: 2)
         }
         return passed == true
     }

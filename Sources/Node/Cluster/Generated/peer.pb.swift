@@ -828,12 +828,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._keyInBuild = newValue}
   }
 
-  /// The caller's span as W3C Trace Context has it, and the reference of the build for the log.
-  package var traceparent: String {
-    get {_storage._traceparent}
-    set {_uniqueStorage()._traceparent = newValue}
-  }
-
+  /// The reference of the build, for the log.
   package var reference: String {
     get {_storage._reference}
     set {_uniqueStorage()._reference = newValue}
@@ -1274,10 +1269,7 @@ package nonisolated struct Peerbuild_Peer_V1_LeaseResponse: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// How many of them are there and stay.
-  package var leased: UInt32 = 0
-
-  /// Which.
+  /// The requested layers that are present and now leased.
   package var layers: [Data] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1326,9 +1318,6 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
   /// The result has a tree for each platform, if only one: the image gets an index.
   package var platforms: Bool = false
 
-  /// As in `ExecuteRequest`.
-  package var traceparent: String = String()
-
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Item: Sendable {
@@ -1351,7 +1340,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
 
     package var baseConfig: Data = Data()
 
-    /// What is stated about the tree; only in requests of the service "attestedExport".
+    /// What is stated about the tree.
     package var statements: [Peerbuild_Peer_V1_ExportRequest.Statement] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1491,9 +1480,6 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   package var attributes: Dictionary<String,String> = [:]
 
   package var layers: [Peerbuild_Peer_V1_Layer] = []
-
-  /// As in `ExecuteRequest`.
-  package var traceparent: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1719,6 +1705,754 @@ package nonisolated struct Peerbuild_Peer_V1_UsageEvent: Sendable {
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
+  }
+
+  package init() {}
+}
+
+/// Service "reunion": asks the peer to compare the results that it recorded during a partition with the caller's.
+package nonisolated struct Peerbuild_Peer_V1_ReconcileRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// How far back to compare.
+  package var ageSeconds: UInt32 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "directories": finds or replicates a build context.
+package nonisolated struct Peerbuild_Peer_V1_ContextRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Identifies the client's directory.
+  package var directory: Data = Data()
+
+  /// If set, the peer pulls this layer from the caller after it has responded.
+  package var replicate: Peerbuild_Peer_V1_Layer {
+    get {_replicate ?? Peerbuild_Peer_V1_Layer()}
+    set {_replicate = newValue}
+  }
+  /// Returns true if `replicate` has been explicitly set.
+  package var hasReplicate: Bool {self._replicate != nil}
+  /// Clears the value of `replicate`. Subsequent reads from it will return its default value.
+  package mutating func clearReplicate() {self._replicate = nil}
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+
+  fileprivate var _replicate: Peerbuild_Peer_V1_Layer? = nil
+}
+
+package nonisolated struct Peerbuild_Peer_V1_ContextResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Absent if the peer has no replica.
+  package var replica: Peerbuild_Peer_V1_Layer {
+    get {_replica ?? Peerbuild_Peer_V1_Layer()}
+    set {_replica = newValue}
+  }
+  /// Returns true if `replica` has been explicitly set.
+  package var hasReplica: Bool {self._replica != nil}
+  /// Clears the value of `replica`. Subsequent reads from it will return its default value.
+  package mutating func clearReplica() {self._replica = nil}
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+
+  fileprivate var _replica: Peerbuild_Peer_V1_Layer? = nil
+}
+
+/// Service "live": dashboard data.
+package nonisolated struct Peerbuild_Peer_V1_LiveRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var request: Peerbuild_Peer_V1_LiveRequest.OneOf_Request? = nil
+
+  /// Subscribes to the peer's dashboard items. Each reply is one byte (1: full table, 0: changes), then lines of text.
+  package var watch: Bool {
+    get {
+      if case .watch(let v)? = request {return v}
+      return false
+    }
+    set {request = .watch(newValue)}
+  }
+
+  /// Queries the run times of cached steps.
+  package var costs: Peerbuild_Peer_V1_LiveRequest.Costs {
+    get {
+      if case .costs(let v)? = request {return v}
+      return Peerbuild_Peer_V1_LiveRequest.Costs()
+    }
+    set {request = .costs(newValue)}
+  }
+
+  /// Queries the URL of the peer's dashboard.
+  package var address: Bool {
+    get {
+      if case .address(let v)? = request {return v}
+      return false
+    }
+    set {request = .address(newValue)}
+  }
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated enum OneOf_Request: Equatable, Sendable {
+    /// Subscribes to the peer's dashboard items. Each reply is one byte (1: full table, 0: changes), then lines of text.
+    case watch(Bool)
+    /// Queries the run times of cached steps.
+    case costs(Peerbuild_Peer_V1_LiveRequest.Costs)
+    /// Queries the URL of the peer's dashboard.
+    case address(Bool)
+
+  }
+
+  package nonisolated struct Costs: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var keys: [Data] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_LiveResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// One per key; 0 if unknown.
+  package var milliseconds: [UInt32] = []
+
+  /// Empty if the peer serves no dashboard.
+  package var address: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "history": build records. Builds are named by their references.
+package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var request: Peerbuild_Peer_V1_HistoryRequest.OneOf_Request? = nil
+
+  /// The `mark` of an earlier response, or 0. Returns the current mark and, if it differs, summaries of all records.
+  package var outlines: UInt64 {
+    get {
+      if case .outlines(let v)? = request {return v}
+      return 0
+    }
+    set {request = .outlines(newValue)}
+  }
+
+  /// Returns complete records.
+  package var entries: Peerbuild_Peer_V1_HistoryRequest.Entries {
+    get {
+      if case .entries(let v)? = request {return v}
+      return Peerbuild_Peer_V1_HistoryRequest.Entries()
+    }
+    set {request = .entries(newValue)}
+  }
+
+  /// Stores a replica of this record (`HistoryEntry.encoded`). Its blobs follow as raw messages.
+  package var store: Data {
+    get {
+      if case .store(let v)? = request {return v}
+      return Data()
+    }
+    set {request = .store(newValue)}
+  }
+
+  /// Returns the size and a part of a blob.
+  package var read: Peerbuild_Peer_V1_HistoryRequest.Read {
+    get {
+      if case .read(let v)? = request {return v}
+      return Peerbuild_Peer_V1_HistoryRequest.Read()
+    }
+    set {request = .read(newValue)}
+  }
+
+  package var delete: Peerbuild_Peer_V1_HistoryRequest.Build {
+    get {
+      if case .delete(let v)? = request {return v}
+      return Peerbuild_Peer_V1_HistoryRequest.Build()
+    }
+    set {request = .delete(newValue)}
+  }
+
+  package var pin: String {
+    get {
+      if case .pin(let v)? = request {return v}
+      return String()
+    }
+    set {request = .pin(newValue)}
+  }
+
+  package var unpin: String {
+    get {
+      if case .unpin(let v)? = request {return v}
+      return String()
+    }
+    set {request = .unpin(newValue)}
+  }
+
+  /// Streams the log of a running build as raw messages; an empty one marks the end of the build.
+  package var follow: Peerbuild_Peer_V1_HistoryRequest.Build {
+    get {
+      if case .follow(let v)? = request {return v}
+      return Peerbuild_Peer_V1_HistoryRequest.Build()
+    }
+    set {request = .follow(newValue)}
+  }
+
+  /// Cancels the build if the peer coordinates it.
+  package var cancel: String {
+    get {
+      if case .cancel(let v)? = request {return v}
+      return String()
+    }
+    set {request = .cancel(newValue)}
+  }
+
+  /// Stops the steps that still run for a build that has lost its coordinator.
+  package var stopOrphans: String {
+    get {
+      if case .stopOrphans(let v)? = request {return v}
+      return String()
+    }
+    set {request = .stopOrphans(newValue)}
+  }
+
+  /// Returns the addresses of the peer's client API.
+  package var addresses: Bool {
+    get {
+      if case .addresses(let v)? = request {return v}
+      return false
+    }
+    set {request = .addresses(newValue)}
+  }
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated enum OneOf_Request: Equatable, Sendable {
+    /// The `mark` of an earlier response, or 0. Returns the current mark and, if it differs, summaries of all records.
+    case outlines(UInt64)
+    /// Returns complete records.
+    case entries(Peerbuild_Peer_V1_HistoryRequest.Entries)
+    /// Stores a replica of this record (`HistoryEntry.encoded`). Its blobs follow as raw messages.
+    case store(Data)
+    /// Returns the size and a part of a blob.
+    case read(Peerbuild_Peer_V1_HistoryRequest.Read)
+    case delete(Peerbuild_Peer_V1_HistoryRequest.Build)
+    case pin(String)
+    case unpin(String)
+    /// Streams the log of a running build as raw messages; an empty one marks the end of the build.
+    case follow(Peerbuild_Peer_V1_HistoryRequest.Build)
+    /// Cancels the build if the peer coordinates it.
+    case cancel(String)
+    /// Stops the steps that still run for a build that has lost its coordinator.
+    case stopOrphans(String)
+    /// Returns the addresses of the peer's client API.
+    case addresses(Bool)
+
+  }
+
+  package nonisolated struct Entries: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var references: [String] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Read: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var digest: Data = Data()
+
+    package var offset: Int64 = 0
+
+    package var count: Int64 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Build: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var reference: String = String()
+
+    /// In nanoseconds since 1970: the time of the deletion, or the start of the followed build.
+    package var time: Int64 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_HistoryResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Changes whenever the peer's list of records changes.
+  package var mark: UInt64 = 0
+
+  /// Each is a `HistoryEntry.encoded`. A long list takes several responses.
+  package var entries: [Data] = []
+
+  /// Whether the request found a record or orphaned steps.
+  package var found: Bool = false
+
+  package var size: Int64 = 0
+
+  package var data: Data = Data()
+
+  package var addresses: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "mounts": both directions of a call about one cache mount. `MountMessage` describes the cases.
+/// Generations and version vectors have the same encoding as on disk.
+package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var key: String = String()
+
+  package var kind: Peerbuild_Peer_V1_MountMessage.OneOf_Kind? = nil
+
+  package var find: Data {
+    get {
+      if case .find(let v)? = kind {return v}
+      return Data()
+    }
+    set {kind = .find(newValue)}
+  }
+
+  package var status: Peerbuild_Peer_V1_MountMessage.Status {
+    get {
+      if case .status(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_MountMessage.Status()
+    }
+    set {kind = .status(newValue)}
+  }
+
+  package var `open`: Peerbuild_Peer_V1_MountMessage.Open {
+    get {
+      if case .open(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_MountMessage.Open()
+    }
+    set {kind = .open(newValue)}
+  }
+
+  package var snapshot: Peerbuild_Peer_V1_MountMessage.Snapshot {
+    get {
+      if case .snapshot(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_MountMessage.Snapshot()
+    }
+    set {kind = .snapshot(newValue)}
+  }
+
+  package var noSnapshot: Bool {
+    get {
+      if case .noSnapshot(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .noSnapshot(newValue)}
+  }
+
+  package var verify: Data {
+    get {
+      if case .verify(let v)? = kind {return v}
+      return Data()
+    }
+    set {kind = .verify(newValue)}
+  }
+
+  package var replicate: Peerbuild_Peer_V1_MountMessage.Replicate {
+    get {
+      if case .replicate(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_MountMessage.Replicate()
+    }
+    set {kind = .replicate(newValue)}
+  }
+
+  package var done: String {
+    get {
+      if case .done(let v)? = kind {return v}
+      return String()
+    }
+    set {kind = .done(newValue)}
+  }
+
+  package var working: Bool {
+    get {
+      if case .working(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .working(newValue)}
+  }
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated enum OneOf_Kind: Equatable, Sendable {
+    case find(Data)
+    case status(Peerbuild_Peer_V1_MountMessage.Status)
+    case `open`(Peerbuild_Peer_V1_MountMessage.Open)
+    case snapshot(Peerbuild_Peer_V1_MountMessage.Snapshot)
+    case noSnapshot(Bool)
+    case verify(Data)
+    case replicate(Peerbuild_Peer_V1_MountMessage.Replicate)
+    case done(String)
+    case working(Bool)
+
+  }
+
+  package nonisolated struct Status: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var generation: Data = Data()
+
+    package var vector: Data = Data()
+
+    /// Empty unless the peer has writes that it cannot replicate.
+    package var failure: String = String()
+
+    package var permanent: Bool = false
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Open: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var generation: UInt64 = 0
+
+    package var vector: Data = Data()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Snapshot: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var layer: Peerbuild_Peer_V1_Layer {
+      get {_layer ?? Peerbuild_Peer_V1_Layer()}
+      set {_layer = newValue}
+    }
+    /// Returns true if `layer` has been explicitly set.
+    package var hasLayer: Bool {self._layer != nil}
+    /// Clears the value of `layer`. Subsequent reads from it will return its default value.
+    package mutating func clearLayer() {self._layer = nil}
+
+    package var vector: Data = Data()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _layer: Peerbuild_Peer_V1_Layer? = nil
+  }
+
+  package nonisolated struct Replicate: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var id: String = String()
+
+    package var bytes: Int64 = 0
+
+    package var urgent: Bool = false
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package init() {}
+}
+
+/// Service "image": both directions of a call about a registry blob or a tag. The first message is `fetch` or `resolve`.
+package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var kind: Peerbuild_Peer_V1_ImageMessage.OneOf_Kind? = nil
+
+  package var fetch: Peerbuild_Peer_V1_ImageMessage.Fetch {
+    get {
+      if case .fetch(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Fetch()
+    }
+    set {kind = .fetch(newValue)}
+  }
+
+  package var refused: String {
+    get {
+      if case .refused(let v)? = kind {return v}
+      return String()
+    }
+    set {kind = .refused(newValue)}
+  }
+
+  /// Requests the caller's credentials; the reply is `credentials` or `anonymous`.
+  package var credentialsHost: String {
+    get {
+      if case .credentialsHost(let v)? = kind {return v}
+      return String()
+    }
+    set {kind = .credentialsHost(newValue)}
+  }
+
+  package var credentials: Peerbuild_Peer_V1_ImageMessage.Credentials {
+    get {
+      if case .credentials(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Credentials()
+    }
+    set {kind = .credentials(newValue)}
+  }
+
+  package var anonymous: Bool {
+    get {
+      if case .anonymous(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .anonymous(newValue)}
+  }
+
+  /// Requests a token from the caller's client; the reply is `token` or `no_token`.
+  package var tokenRequest: Peerbuild_Peer_V1_RegistryTokenRequest {
+    get {
+      if case .tokenRequest(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_RegistryTokenRequest()
+    }
+    set {kind = .tokenRequest(newValue)}
+  }
+
+  package var token: Peerbuild_Peer_V1_ImageMessage.Token {
+    get {
+      if case .token(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Token()
+    }
+    set {kind = .token(newValue)}
+  }
+
+  package var noToken: Bool {
+    get {
+      if case .noToken(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .noToken(newValue)}
+  }
+
+  /// A keepalive.
+  package var waiting: Bool {
+    get {
+      if case .waiting(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .waiting(newValue)}
+  }
+
+  package var data: Data {
+    get {
+      if case .data(let v)? = kind {return v}
+      return Data()
+    }
+    set {kind = .data(newValue)}
+  }
+
+  package var end: Bool {
+    get {
+      if case .end(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .end(newValue)}
+  }
+
+  package var resolve: Peerbuild_Peer_V1_ImageMessage.Resolve {
+    get {
+      if case .resolve(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Resolve()
+    }
+    set {kind = .resolve(newValue)}
+  }
+
+  package var resolution: Peerbuild_Peer_V1_ImageMessage.Resolution {
+    get {
+      if case .resolution(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Resolution()
+    }
+    set {kind = .resolution(newValue)}
+  }
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated enum OneOf_Kind: Equatable, Sendable {
+    case fetch(Peerbuild_Peer_V1_ImageMessage.Fetch)
+    case refused(String)
+    /// Requests the caller's credentials; the reply is `credentials` or `anonymous`.
+    case credentialsHost(String)
+    case credentials(Peerbuild_Peer_V1_ImageMessage.Credentials)
+    case anonymous(Bool)
+    /// Requests a token from the caller's client; the reply is `token` or `no_token`.
+    case tokenRequest(Peerbuild_Peer_V1_RegistryTokenRequest)
+    case token(Peerbuild_Peer_V1_ImageMessage.Token)
+    case noToken(Bool)
+    /// A keepalive.
+    case waiting(Bool)
+    case data(Data)
+    case end(Bool)
+    case resolve(Peerbuild_Peer_V1_ImageMessage.Resolve)
+    case resolution(Peerbuild_Peer_V1_ImageMessage.Resolution)
+
+  }
+
+  package nonisolated struct Fetch: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// Whether the peer pulls a blob that it lacks from the registry.
+    package var pull: Bool = false
+
+    package var blob: Peerbuild_Peer_V1_Blob {
+      get {_blob ?? Peerbuild_Peer_V1_Blob()}
+      set {_blob = newValue}
+    }
+    /// Returns true if `blob` has been explicitly set.
+    package var hasBlob: Bool {self._blob != nil}
+    /// Clears the value of `blob`. Subsequent reads from it will return its default value.
+    package mutating func clearBlob() {self._blob = nil}
+
+    package var offset: UInt64 = 0
+
+    /// `HOST/REPOSITORY`.
+    package var repository: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _blob: Peerbuild_Peer_V1_Blob? = nil
+  }
+
+  package nonisolated struct Credentials: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var username: String = String()
+
+    package var secret: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Token: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var text: String = String()
+
+    package var lifetimeSeconds: UInt32 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Resolve: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var reference: String = String()
+
+    /// The peer also considers resolutions that it made with these credentials.
+    package var credentialsHashes: [Data] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Resolution: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var blob: Peerbuild_Peer_V1_Blob {
+      get {_blob ?? Peerbuild_Peer_V1_Blob()}
+      set {_blob = newValue}
+    }
+    /// Returns true if `blob` has been explicitly set.
+    package var hasBlob: Bool {self._blob != nil}
+    /// Clears the value of `blob`. Subsequent reads from it will return its default value.
+    package mutating func clearBlob() {self._blob = nil}
+
+    package var ageSeconds: UInt32 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _blob: Peerbuild_Peer_V1_Blob? = nil
   }
 
   package init() {}
@@ -2964,7 +3698,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{b}reference\0")
 
   fileprivate class _StorageClass {
     var _build: String = String()
@@ -2992,7 +3726,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _priority: Int32 = 0
     var _outlook: Peerbuild_Peer_V1_Outlook? = nil
     var _keyInBuild: Data = Data()
-    var _traceparent: String = String()
     var _reference: String = String()
 
       // This property is used as the initial default value for new instances of the type.
@@ -3029,7 +3762,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _priority = source._priority
       _outlook = source._outlook
       _keyInBuild = source._keyInBuild
-      _traceparent = source._traceparent
       _reference = source._reference
     }
   }
@@ -3074,7 +3806,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
         case 100: try { try decoder.decodeSingularMessageField(value: &_storage._outlook) }()
         case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
-        case 120: try { try decoder.decodeSingularStringField(value: &_storage._traceparent) }()
         case 121: try { try decoder.decodeSingularStringField(value: &_storage._reference) }()
         default: break
         }
@@ -3163,9 +3894,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._keyInBuild.isEmpty {
         try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 110)
       }
-      if !_storage._traceparent.isEmpty {
-        try visitor.visitSingularStringField(value: _storage._traceparent, fieldNumber: 120)
-      }
       if !_storage._reference.isEmpty {
         try visitor.visitSingularStringField(value: _storage._reference, fieldNumber: 121)
       }
@@ -3203,7 +3931,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._priority != rhs_storage._priority {return false}
         if _storage._outlook != rhs_storage._outlook {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
-        if _storage._traceparent != rhs_storage._traceparent {return false}
         if _storage._reference != rhs_storage._reference {return false}
         return true
       }
@@ -3985,7 +4712,7 @@ nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".LeaseResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}leased\0\u{2}\u{13}layers\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{2}\u{14}layers\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3993,7 +4720,6 @@ nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, Sw
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeSingularUInt32Field(value: &self.leased) }()
       case 20: try { try decoder.decodeRepeatedBytesField(value: &self.layers) }()
       default: break
       }
@@ -4001,9 +4727,6 @@ nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, Sw
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if self.leased != 0 {
-      try visitor.visitSingularUInt32Field(value: self.leased, fieldNumber: 1)
-    }
     if !self.layers.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.layers, fieldNumber: 20)
     }
@@ -4011,7 +4734,6 @@ nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, Sw
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_LeaseResponse, rhs: Peerbuild_Peer_V1_LeaseResponse) -> Bool {
-    if lhs.leased != rhs.leased {return false}
     if lhs.layers != rhs.layers {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
@@ -4050,7 +4772,7 @@ nonisolated extension Peerbuild_Peer_V1_PullRequest: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{2}o\u{1}traceparent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4067,7 +4789,6 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       case 7: try { try decoder.decodeSingularStringField(value: &self.exporter) }()
       case 8: try { try decoder.decodeSingularUInt32Field(value: &self.index) }()
       case 9: try { try decoder.decodeSingularBoolField(value: &self.platforms) }()
-      case 120: try { try decoder.decodeSingularStringField(value: &self.traceparent) }()
       default: break
       }
     }
@@ -4101,9 +4822,6 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     if self.platforms != false {
       try visitor.visitSingularBoolField(value: self.platforms, fieldNumber: 9)
     }
-    if !self.traceparent.isEmpty {
-      try visitor.visitSingularStringField(value: self.traceparent, fieldNumber: 120)
-    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4117,7 +4835,6 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     if lhs.exporter != rhs.exporter {return false}
     if lhs.index != rhs.index {return false}
     if lhs.platforms != rhs.platforms {return false}
-    if lhs.traceparent != rhs.traceparent {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4418,7 +5135,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent.Done: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".CachePushRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0\u{2}r\u{1}traceparent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4432,7 +5149,6 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
       case 4: try { try decoder.decodeSingularStringField(value: &self.type) }()
       case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
       case 6: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
-      case 120: try { try decoder.decodeSingularStringField(value: &self.traceparent) }()
       default: break
       }
     }
@@ -4457,9 +5173,6 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
     if !self.layers.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.layers, fieldNumber: 6)
     }
-    if !self.traceparent.isEmpty {
-      try visitor.visitSingularStringField(value: self.traceparent, fieldNumber: 120)
-    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4470,7 +5183,6 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
     if lhs.type != rhs.type {return false}
     if lhs.attributes != rhs.attributes {return false}
     if lhs.layers != rhs.layers {return false}
-    if lhs.traceparent != rhs.traceparent {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4930,6 +5642,1330 @@ nonisolated extension Peerbuild_Peer_V1_UsageEvent.Done: SwiftProtobuf.Message, 
   package static func ==(lhs: Peerbuild_Peer_V1_UsageEvent.Done, rhs: Peerbuild_Peer_V1_UsageEvent.Done) -> Bool {
     if lhs.freeBytes != rhs.freeBytes {return false}
     if lhs.diskBytes != rhs.diskBytes {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ReconcileRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ReconcileRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}age_seconds\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularUInt32Field(value: &self.ageSeconds) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.ageSeconds != 0 {
+      try visitor.visitSingularUInt32Field(value: self.ageSeconds, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ReconcileRequest, rhs: Peerbuild_Peer_V1_ReconcileRequest) -> Bool {
+    if lhs.ageSeconds != rhs.ageSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ContextRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}directory\0\u{1}replicate\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.directory) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._replicate) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.directory.isEmpty {
+      try visitor.visitSingularBytesField(value: self.directory, fieldNumber: 1)
+    }
+    try { if let v = self._replicate {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ContextRequest, rhs: Peerbuild_Peer_V1_ContextRequest) -> Bool {
+    if lhs.directory != rhs.directory {return false}
+    if lhs._replicate != rhs._replicate {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ContextResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ContextResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}replica\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._replica) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._replica {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ContextResponse, rhs: Peerbuild_Peer_V1_ContextResponse) -> Bool {
+    if lhs._replica != rhs._replica {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LiveRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".LiveRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}watch\0\u{1}costs\0\u{1}address\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .watch(v)
+        }
+      }()
+      case 2: try {
+        var v: Peerbuild_Peer_V1_LiveRequest.Costs?
+        var hadOneofValue = false
+        if let current = self.request {
+          hadOneofValue = true
+          if case .costs(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.request = .costs(v)
+        }
+      }()
+      case 3: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .address(v)
+        }
+      }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    switch self.request {
+    case .watch?: try {
+      guard case .watch(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 1)
+    }()
+    case .costs?: try {
+      guard case .costs(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    }()
+    case .address?: try {
+      guard case .address(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 3)
+    }()
+    case nil: break
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LiveRequest, rhs: Peerbuild_Peer_V1_LiveRequest) -> Bool {
+    if lhs.request != rhs.request {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LiveRequest.Costs: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_LiveRequest.protoMessageName + ".Costs"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedBytesField(value: &self.keys) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.keys.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.keys, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LiveRequest.Costs, rhs: Peerbuild_Peer_V1_LiveRequest.Costs) -> Bool {
+    if lhs.keys != rhs.keys {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".LiveResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}milliseconds\0\u{1}address\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedUInt32Field(value: &self.milliseconds) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.address) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.milliseconds.isEmpty {
+      try visitor.visitPackedUInt32Field(value: self.milliseconds, fieldNumber: 1)
+    }
+    if !self.address.isEmpty {
+      try visitor.visitSingularStringField(value: self.address, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LiveResponse, rhs: Peerbuild_Peer_V1_LiveResponse) -> Bool {
+    if lhs.milliseconds != rhs.milliseconds {return false}
+    if lhs.address != rhs.address {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".HistoryRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{3}stop_orphans\0\u{1}addresses\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try {
+        var v: UInt64?
+        try decoder.decodeSingularUInt64Field(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .outlines(v)
+        }
+      }()
+      case 2: try {
+        var v: Peerbuild_Peer_V1_HistoryRequest.Entries?
+        var hadOneofValue = false
+        if let current = self.request {
+          hadOneofValue = true
+          if case .entries(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.request = .entries(v)
+        }
+      }()
+      case 3: try {
+        var v: Data?
+        try decoder.decodeSingularBytesField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .store(v)
+        }
+      }()
+      case 4: try {
+        var v: Peerbuild_Peer_V1_HistoryRequest.Read?
+        var hadOneofValue = false
+        if let current = self.request {
+          hadOneofValue = true
+          if case .read(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.request = .read(v)
+        }
+      }()
+      case 5: try {
+        var v: Peerbuild_Peer_V1_HistoryRequest.Build?
+        var hadOneofValue = false
+        if let current = self.request {
+          hadOneofValue = true
+          if case .delete(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.request = .delete(v)
+        }
+      }()
+      case 6: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .pin(v)
+        }
+      }()
+      case 7: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .unpin(v)
+        }
+      }()
+      case 8: try {
+        var v: Peerbuild_Peer_V1_HistoryRequest.Build?
+        var hadOneofValue = false
+        if let current = self.request {
+          hadOneofValue = true
+          if case .follow(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.request = .follow(v)
+        }
+      }()
+      case 9: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .cancel(v)
+        }
+      }()
+      case 10: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .stopOrphans(v)
+        }
+      }()
+      case 11: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.request != nil {try decoder.handleConflictingOneOf()}
+          self.request = .addresses(v)
+        }
+      }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    switch self.request {
+    case .outlines?: try {
+      guard case .outlines(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularUInt64Field(value: v, fieldNumber: 1)
+    }()
+    case .entries?: try {
+      guard case .entries(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    }()
+    case .store?: try {
+      guard case .store(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularBytesField(value: v, fieldNumber: 3)
+    }()
+    case .read?: try {
+      guard case .read(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
+    }()
+    case .delete?: try {
+      guard case .delete(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
+    }()
+    case .pin?: try {
+      guard case .pin(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 6)
+    }()
+    case .unpin?: try {
+      guard case .unpin(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 7)
+    }()
+    case .follow?: try {
+      guard case .follow(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
+    }()
+    case .cancel?: try {
+      guard case .cancel(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 9)
+    }()
+    case .stopOrphans?: try {
+      guard case .stopOrphans(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 10)
+    }()
+    case .addresses?: try {
+      guard case .addresses(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 11)
+    }()
+    case nil: break
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HistoryRequest, rhs: Peerbuild_Peer_V1_HistoryRequest) -> Bool {
+    if lhs.request != rhs.request {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HistoryRequest.Entries: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_HistoryRequest.protoMessageName + ".Entries"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}references\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedStringField(value: &self.references) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.references.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.references, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HistoryRequest.Entries, rhs: Peerbuild_Peer_V1_HistoryRequest.Entries) -> Bool {
+    if lhs.references != rhs.references {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HistoryRequest.Read: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_HistoryRequest.protoMessageName + ".Read"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}offset\0\u{1}count\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.digest) }()
+      case 2: try { try decoder.decodeSingularInt64Field(value: &self.offset) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.count) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.digest.isEmpty {
+      try visitor.visitSingularBytesField(value: self.digest, fieldNumber: 1)
+    }
+    if self.offset != 0 {
+      try visitor.visitSingularInt64Field(value: self.offset, fieldNumber: 2)
+    }
+    if self.count != 0 {
+      try visitor.visitSingularInt64Field(value: self.count, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HistoryRequest.Read, rhs: Peerbuild_Peer_V1_HistoryRequest.Read) -> Bool {
+    if lhs.digest != rhs.digest {return false}
+    if lhs.offset != rhs.offset {return false}
+    if lhs.count != rhs.count {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HistoryRequest.Build: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_HistoryRequest.protoMessageName + ".Build"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{1}time\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.reference) }()
+      case 2: try { try decoder.decodeSingularInt64Field(value: &self.time) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.reference.isEmpty {
+      try visitor.visitSingularStringField(value: self.reference, fieldNumber: 1)
+    }
+    if self.time != 0 {
+      try visitor.visitSingularInt64Field(value: self.time, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HistoryRequest.Build, rhs: Peerbuild_Peer_V1_HistoryRequest.Build) -> Bool {
+    if lhs.reference != rhs.reference {return false}
+    if lhs.time != rhs.time {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HistoryResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".HistoryResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}mark\0\u{1}entries\0\u{1}found\0\u{1}size\0\u{1}data\0\u{1}addresses\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularUInt64Field(value: &self.mark) }()
+      case 2: try { try decoder.decodeRepeatedBytesField(value: &self.entries) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.found) }()
+      case 4: try { try decoder.decodeSingularInt64Field(value: &self.size) }()
+      case 5: try { try decoder.decodeSingularBytesField(value: &self.data) }()
+      case 6: try { try decoder.decodeRepeatedStringField(value: &self.addresses) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.mark != 0 {
+      try visitor.visitSingularUInt64Field(value: self.mark, fieldNumber: 1)
+    }
+    if !self.entries.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.entries, fieldNumber: 2)
+    }
+    if self.found != false {
+      try visitor.visitSingularBoolField(value: self.found, fieldNumber: 3)
+    }
+    if self.size != 0 {
+      try visitor.visitSingularInt64Field(value: self.size, fieldNumber: 4)
+    }
+    if !self.data.isEmpty {
+      try visitor.visitSingularBytesField(value: self.data, fieldNumber: 5)
+    }
+    if !self.addresses.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.addresses, fieldNumber: 6)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HistoryResponse, rhs: Peerbuild_Peer_V1_HistoryResponse) -> Bool {
+    if lhs.mark != rhs.mark {return false}
+    if lhs.entries != rhs.entries {return false}
+    if lhs.found != rhs.found {return false}
+    if lhs.size != rhs.size {return false}
+    if lhs.data != rhs.data {return false}
+    if lhs.addresses != rhs.addresses {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".MountMessage"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}find\0\u{1}status\0\u{1}open\0\u{1}snapshot\0\u{3}no_snapshot\0\u{1}verify\0\u{1}replicate\0\u{1}done\0\u{1}working\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.key) }()
+      case 2: try {
+        var v: Data?
+        try decoder.decodeSingularBytesField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .find(v)
+        }
+      }()
+      case 3: try {
+        var v: Peerbuild_Peer_V1_MountMessage.Status?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .status(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .status(v)
+        }
+      }()
+      case 4: try {
+        var v: Peerbuild_Peer_V1_MountMessage.Open?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .open(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .open(v)
+        }
+      }()
+      case 5: try {
+        var v: Peerbuild_Peer_V1_MountMessage.Snapshot?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .snapshot(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .snapshot(v)
+        }
+      }()
+      case 6: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .noSnapshot(v)
+        }
+      }()
+      case 7: try {
+        var v: Data?
+        try decoder.decodeSingularBytesField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .verify(v)
+        }
+      }()
+      case 8: try {
+        var v: Peerbuild_Peer_V1_MountMessage.Replicate?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .replicate(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .replicate(v)
+        }
+      }()
+      case 9: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .done(v)
+        }
+      }()
+      case 10: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .working(v)
+        }
+      }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.key.isEmpty {
+      try visitor.visitSingularStringField(value: self.key, fieldNumber: 1)
+    }
+    switch self.kind {
+    case .find?: try {
+      guard case .find(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBytesField(value: v, fieldNumber: 2)
+    }()
+    case .status?: try {
+      guard case .status(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+    }()
+    case .open?: try {
+      guard case .open(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
+    }()
+    case .snapshot?: try {
+      guard case .snapshot(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
+    }()
+    case .noSnapshot?: try {
+      guard case .noSnapshot(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 6)
+    }()
+    case .verify?: try {
+      guard case .verify(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBytesField(value: v, fieldNumber: 7)
+    }()
+    case .replicate?: try {
+      guard case .replicate(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
+    }()
+    case .done?: try {
+      guard case .done(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 9)
+    }()
+    case .working?: try {
+      guard case .working(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 10)
+    }()
+    case nil: break
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage, rhs: Peerbuild_Peer_V1_MountMessage) -> Bool {
+    if lhs.key != rhs.key {return false}
+    if lhs.kind != rhs.kind {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Status"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.generation) }()
+      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.failure) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.permanent) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.generation.isEmpty {
+      try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
+    }
+    if !self.vector.isEmpty {
+      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
+    }
+    if !self.failure.isEmpty {
+      try visitor.visitSingularStringField(value: self.failure, fieldNumber: 3)
+    }
+    if self.permanent != false {
+      try visitor.visitSingularBoolField(value: self.permanent, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Status, rhs: Peerbuild_Peer_V1_MountMessage.Status) -> Bool {
+    if lhs.generation != rhs.generation {return false}
+    if lhs.vector != rhs.vector {return false}
+    if lhs.failure != rhs.failure {return false}
+    if lhs.permanent != rhs.permanent {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Open: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Open"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularUInt64Field(value: &self.generation) }()
+      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.generation != 0 {
+      try visitor.visitSingularUInt64Field(value: self.generation, fieldNumber: 1)
+    }
+    if !self.vector.isEmpty {
+      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Open, rhs: Peerbuild_Peer_V1_MountMessage.Open) -> Bool {
+    if lhs.generation != rhs.generation {return false}
+    if lhs.vector != rhs.vector {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Snapshot"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layer\0\u{1}vector\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._layer) }()
+      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._layer {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
+    if !self.vector.isEmpty {
+      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Snapshot, rhs: Peerbuild_Peer_V1_MountMessage.Snapshot) -> Bool {
+    if lhs._layer != rhs._layer {return false}
+    if lhs.vector != rhs.vector {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Replicate"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
+      case 2: try { try decoder.decodeSingularInt64Field(value: &self.bytes) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.urgent) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.id.isEmpty {
+      try visitor.visitSingularStringField(value: self.id, fieldNumber: 1)
+    }
+    if self.bytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.bytes, fieldNumber: 2)
+    }
+    if self.urgent != false {
+      try visitor.visitSingularBoolField(value: self.urgent, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Replicate, rhs: Peerbuild_Peer_V1_MountMessage.Replicate) -> Bool {
+    if lhs.id != rhs.id {return false}
+    if lhs.bytes != rhs.bytes {return false}
+    if lhs.urgent != rhs.urgent {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ImageMessage"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Fetch?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .fetch(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .fetch(v)
+        }
+      }()
+      case 2: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .refused(v)
+        }
+      }()
+      case 3: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .credentialsHost(v)
+        }
+      }()
+      case 4: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Credentials?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .credentials(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .credentials(v)
+        }
+      }()
+      case 5: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .anonymous(v)
+        }
+      }()
+      case 6: try {
+        var v: Peerbuild_Peer_V1_RegistryTokenRequest?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .tokenRequest(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .tokenRequest(v)
+        }
+      }()
+      case 7: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Token?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .token(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .token(v)
+        }
+      }()
+      case 8: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .noToken(v)
+        }
+      }()
+      case 9: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .waiting(v)
+        }
+      }()
+      case 10: try {
+        var v: Data?
+        try decoder.decodeSingularBytesField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .data(v)
+        }
+      }()
+      case 11: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .end(v)
+        }
+      }()
+      case 12: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Resolve?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .resolve(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .resolve(v)
+        }
+      }()
+      case 13: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Resolution?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .resolution(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .resolution(v)
+        }
+      }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    switch self.kind {
+    case .fetch?: try {
+      guard case .fetch(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    }()
+    case .refused?: try {
+      guard case .refused(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 2)
+    }()
+    case .credentialsHost?: try {
+      guard case .credentialsHost(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 3)
+    }()
+    case .credentials?: try {
+      guard case .credentials(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
+    }()
+    case .anonymous?: try {
+      guard case .anonymous(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 5)
+    }()
+    case .tokenRequest?: try {
+      guard case .tokenRequest(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 6)
+    }()
+    case .token?: try {
+      guard case .token(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 7)
+    }()
+    case .noToken?: try {
+      guard case .noToken(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 8)
+    }()
+    case .waiting?: try {
+      guard case .waiting(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 9)
+    }()
+    case .data?: try {
+      guard case .data(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBytesField(value: v, fieldNumber: 10)
+    }()
+    case .end?: try {
+      guard case .end(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 11)
+    }()
+    case .resolve?: try {
+      guard case .resolve(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 12)
+    }()
+    case .resolution?: try {
+      guard case .resolution(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 13)
+    }()
+    case nil: break
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage, rhs: Peerbuild_Peer_V1_ImageMessage) -> Bool {
+    if lhs.kind != rhs.kind {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Fetch"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBoolField(value: &self.pull) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._blob) }()
+      case 3: try { try decoder.decodeSingularUInt64Field(value: &self.offset) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.repository) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if self.pull != false {
+      try visitor.visitSingularBoolField(value: self.pull, fieldNumber: 1)
+    }
+    try { if let v = self._blob {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    if self.offset != 0 {
+      try visitor.visitSingularUInt64Field(value: self.offset, fieldNumber: 3)
+    }
+    if !self.repository.isEmpty {
+      try visitor.visitSingularStringField(value: self.repository, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Fetch, rhs: Peerbuild_Peer_V1_ImageMessage.Fetch) -> Bool {
+    if lhs.pull != rhs.pull {return false}
+    if lhs._blob != rhs._blob {return false}
+    if lhs.offset != rhs.offset {return false}
+    if lhs.repository != rhs.repository {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Credentials: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Credentials"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}username\0\u{1}secret\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.username) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.secret) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.username.isEmpty {
+      try visitor.visitSingularStringField(value: self.username, fieldNumber: 1)
+    }
+    if !self.secret.isEmpty {
+      try visitor.visitSingularStringField(value: self.secret, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Credentials, rhs: Peerbuild_Peer_V1_ImageMessage.Credentials) -> Bool {
+    if lhs.username != rhs.username {return false}
+    if lhs.secret != rhs.secret {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Token: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Token"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}text\0\u{3}lifetime_seconds\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.text) }()
+      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.lifetimeSeconds) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.text.isEmpty {
+      try visitor.visitSingularStringField(value: self.text, fieldNumber: 1)
+    }
+    if self.lifetimeSeconds != 0 {
+      try visitor.visitSingularUInt32Field(value: self.lifetimeSeconds, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Token, rhs: Peerbuild_Peer_V1_ImageMessage.Token) -> Bool {
+    if lhs.text != rhs.text {return false}
+    if lhs.lifetimeSeconds != rhs.lifetimeSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Resolve"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.reference) }()
+      case 2: try { try decoder.decodeRepeatedBytesField(value: &self.credentialsHashes) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.reference.isEmpty {
+      try visitor.visitSingularStringField(value: self.reference, fieldNumber: 1)
+    }
+    if !self.credentialsHashes.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.credentialsHashes, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Resolve, rhs: Peerbuild_Peer_V1_ImageMessage.Resolve) -> Bool {
+    if lhs.reference != rhs.reference {return false}
+    if lhs.credentialsHashes != rhs.credentialsHashes {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolution: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Resolution"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}blob\0\u{3}age_seconds\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._blob) }()
+      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.ageSeconds) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._blob {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
+    if self.ageSeconds != 0 {
+      try visitor.visitSingularUInt32Field(value: self.ageSeconds, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Resolution, rhs: Peerbuild_Peer_V1_ImageMessage.Resolution) -> Bool {
+    if lhs._blob != rhs._blob {return false}
+    if lhs.ageSeconds != rhs.ageSeconds {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

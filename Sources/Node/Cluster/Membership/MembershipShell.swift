@@ -2,6 +2,7 @@ package import ClusterModel
 internal import Glibc
 package import Gossip
 package import Logging
+internal import Tasks
 package import Wire
 
 /// Drives the membership protocol: datagrams, timer and streams in, effects out.
@@ -26,8 +27,6 @@ package actor MembershipShell {
 
     /// What the shell needs of its surroundings.
     package struct Surroundings: Sendable {
-        /// The service under which members take each other's exchanges.
-        package var service: String
         /// The instant that the protocol's times are counted from.
         package var origin: ContinuousClock.Instant
         /// The time since 1970, which may jump.
@@ -40,12 +39,11 @@ package actor MembershipShell {
         package var start: @Sendable (@escaping @Sendable () async -> Void) -> Void
 
         package init(
-            service: String, origin: ContinuousClock.Instant, wallClock: @escaping @Sendable () -> Duration,
+            origin: ContinuousClock.Instant, wallClock: @escaping @Sendable () -> Duration,
             lookUpSeeds: @escaping @Sendable () async -> [PeerAddress],
             takeBootID: @escaping @Sendable (UInt64) throws -> UInt64,
             start: @escaping @Sendable (@escaping @Sendable () async -> Void) -> Void
         ) {
-            self.service = service
             self.origin = origin
             self.wallClock = wallClock
             self.lookUpSeeds = lookUpSeeds
@@ -283,30 +281,12 @@ package actor MembershipShell {
         do {
             // A seed may be a load balancer, which leads each new connection to another node.
             if peer == nil { await links.redialNext(address) }
-            let stream = try await links.open(surroundings.service, to: address, expecting: peer)
-            async let _: Void = Self.reset(stream, after: Self.exchangeLimit)
-            let answer = try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                try await stream.send(message)
-                await stream.finish()
-                return try await stream.receive()
-            } onCancel: {
-                stream.reset()
-            }
+            let stream = try await links.open(PeerService.gossip.name, to: address, expecting: peer)
+            let answer = try await withTimeLimit(Self.exchangeLimit) { try await stream.exchange(message) }
             handle(answer.map { .exchangeAnswered(id, $0) } ?? .exchangeFailed(id))
         } catch {
             logger.debug("an exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])
             handle(.exchangeFailed(id))
-        }
-    }
-
-    /// Ends a stream that takes too long; ends itself with the scope that it was begun in.
-    private static func reset(_ stream: any PeerStream, after limit: Duration) async {
-        do {
-            try await Task.sleep(for: limit)
-            stream.reset()
-        } catch {
-            // The exchange was in time.
         }
     }
 

@@ -3,7 +3,6 @@ package import ClusterModel
 package import Gossip
 package import Interfaces
 internal import SwiftProtobuf
-internal import Tasks
 
 /// Both sides of "usage": a client of one node sees and removes what others keep.
 package struct UsageService: Sendable {
@@ -28,11 +27,8 @@ package struct UsageService: Sendable {
 
     /// Answers the peer that opened the stream; what it has not heard of stays when it goes away.
     package func serve(_ stream: any PeerStream) async throws {
-        let late = PeerCallError.malformed("no request within \(Self.firstWordLimit)")
         let request = PeerMessage.usage(
-            try await withTimeLimit(Self.firstWordLimit, orThrow: late) {
-                try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self)
-            })
+            try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self, timeout: Self.firstWordLimit))
         try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.working = true })
         try await withThrowingTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
@@ -93,22 +89,12 @@ package struct UsageService: Sendable {
     private func call(
         _ member: Member, _ request: UsageRequest, tell: (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
-        let stream = try await withTimeLimit(Self.firstWordLimit, orThrow: Silence(limit: Self.firstWordLimit)) {
-            try await dialer.open(.usage, to: member.id)
-        }
-        return try await withTaskCancellationHandler {
-            defer { stream.reset() }
-            do {
-                try await stream.send(PeerMessage.usage(request))
-                _ = try await Self.event(on: stream, within: Self.firstWordLimit)
-            } catch let error as Silence {
-                throw error
-            } catch {
-                throw UnknownQuestion(version: member.version, cause: "\(error)")
-            }
+        try await dialer.withStream(.usage, to: member.id) { stream in
+            try await stream.send(PeerMessage.usage(request))
+            _ = try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.firstWordLimit)
             var count = 0
             while true {
-                switch try await Self.event(on: stream, within: Self.silenceLimit) {
+                switch try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.silenceLimit).event {
                 case .working: break
                 case .record(let record):
                     count += 1
@@ -121,29 +107,7 @@ package struct UsageService: Sendable {
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
             }
-        } onCancel: {
-            stream.reset()
         }
-    }
-
-    private static func event(
-        on stream: any PeerStream, within limit: Duration
-    ) async throws -> Peerbuild_Peer_V1_UsageEvent.OneOf_Event? {
-        try await withTimeLimit(limit, orThrow: Silence(limit: limit)) {
-            try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self).event
-        }
-    }
-
-    private struct Silence: Error, CustomStringConvertible {
-        let limit: Duration
-        var description: String { "it said nothing for \(limit.components.seconds) s" }
-    }
-
-    /// A version without the service ends the stream at once.
-    private struct UnknownQuestion: Error, CustomStringConvertible {
-        let version: String
-        let cause: String
-        var description: String { "it ended the call; its version, \(version), may be too old for it (\(cause))" }
     }
 
     private struct PeerFailure: Error, CustomStringConvertible { let description: String }

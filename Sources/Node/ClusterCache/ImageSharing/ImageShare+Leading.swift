@@ -178,11 +178,18 @@ extension ImageShare {
         _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into flight: InFlightBlob,
         _ source: SharedSource
     ) async throws {
-        let stream = try await dialer.open(.image, to: peer)
-        defer { stream.reset() }
+        try await dialer.withStream(.image, to: peer) {
+            try await pull(blob, mode, on: $0, from: peer, into: flight, source)
+        }
+    }
+
+    private func pull(
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, on stream: any PeerStream, from peer: PeerID,
+        into flight: InFlightBlob, _ source: SharedSource
+    ) async throws {
         let ask = ShareMessage.Ask(
             mode: mode, blob: blob, offset: UInt64(flight.written), repository: source.reference.name)
-        try await stream.send(ShareMessage.ask(ask).encoded)
+        try await stream.send(ShareMessage.ask(ask).proto)
         let limit = mode == .get ? Self.ownerLimit : Self.holderLimit
         var logins = 0
         while true {
@@ -198,12 +205,12 @@ extension ImageShare {
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many questions for logins") }
                 let login = givesLogins ? try await source.credentials.login(forHost: host) : nil
                 let answer = login.map { ShareMessage.Login(username: $0.username, secret: $0.secret) }
-                try await stream.send(ShareMessage.login(answer).encoded)
+                try await stream.send(ShareMessage.login(answer).proto)
             case .wantToken(let request):
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many requests for tokens") }
                 let token = givesLogins ? try await source.credentials.token(for: request) : nil
-                try await stream.send(ShareMessage.token(token).encoded)
+                try await stream.send(ShareMessage.token(token).proto)
             case .end: return
             case .refused(let why): throw ShareError.refused(why)
             case .ask, .login, .token, .askResolution, .resolution: throw ShareError.malformed("a message out of turn")
@@ -212,13 +219,7 @@ extension ImageShare {
     }
 
     func next(on stream: any PeerStream, within limit: Duration) async throws -> ShareMessage {
-        let bytes = try await withTimeLimit(limit, orThrow: ShareError.stalled) {
-            try await withTaskCancellationHandler {
-                try await stream.receive()
-            } onCancel: {
-                stream.reset()
-            }
-        }
+        let bytes = try await withTimeLimit(limit, orThrow: ShareError.stalled) { try await stream.receive() }
         guard let bytes else { throw ShareError.ended }
         return try ShareMessage(decoding: bytes)
     }

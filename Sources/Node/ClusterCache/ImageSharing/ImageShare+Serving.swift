@@ -73,7 +73,7 @@ extension ImageShare {
     }
 
     private func refuse(_ why: String, _ stream: any PeerStream) async throws {
-        try await stream.send(ShareMessage.refused(why).encoded)
+        try await stream.send(ShareMessage.refused(why).proto)
     }
 
     /// Sends the rest of a blob that is here.
@@ -85,11 +85,11 @@ extension ImageShare {
             position += Int64(bytes.count)
             try await send(bytes, on: stream)
         }
-        try await stream.send(ShareMessage.end.encoded)
+        try await stream.send(ShareMessage.end.proto)
     }
 
     private func send(_ bytes: [UInt8], on stream: any PeerStream) async throws {
-        try await stream.send(ShareMessage.bytes(bytes).encoded)
+        try await stream.send(ShareMessage.bytes(bytes).proto)
         counters.add(\.layerBytesServed, UInt64(bytes.count))
     }
 
@@ -100,7 +100,7 @@ extension ImageShare {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 while true {
-                    try await stream.send(ShareMessage.waiting.encoded)
+                    try await stream.send(ShareMessage.waiting.proto)
                     try await Task.sleep(for: Self.pulse)
                 }
             }
@@ -126,7 +126,7 @@ extension ImageShare {
             return try await refuse("it has not resolved the reference for these logins", stream)
         }
         let age = UInt32(clamping: recent.age.components.seconds)
-        try await stream.send(ShareMessage.resolution(recent.descriptor, ageSeconds: age).encoded)
+        try await stream.send(ShareMessage.resolution(recent.descriptor, ageSeconds: age).proto)
     }
 }
 
@@ -149,7 +149,7 @@ private struct AskersCredentials: CredentialSource {
     }
 
     private func reply(to message: ShareMessage) async throws -> ShareMessage {
-        try await stream.send(message.encoded)
+        try await stream.send(message.proto)
         guard let bytes = try await stream.receive() else { throw ShareError.ended }
         return try ShareMessage(decoding: bytes)
     }

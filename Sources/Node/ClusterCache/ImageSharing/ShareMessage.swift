@@ -1,10 +1,10 @@
-internal import ClusterModel
+internal import Cluster
+internal import Foundation
 internal import OCI
 internal import Interfaces
+internal import SwiftProtobuf
 
 /// What nodes say to each other on an `image` stream.
-///
-/// One kind byte, then fields in order; texts and blocks have their length in front.
 enum ShareMessage: Equatable {
     /// The first message: gives the blob from `offset` on.
     case ask(Ask)
@@ -26,11 +26,11 @@ enum ShareMessage: Equatable {
     case askResolution(String, logins: [Digest])
     case resolution(Descriptor, ageSeconds: UInt32)
 
-    enum Mode: UInt8 {
+    enum Mode {
         /// Only if you have it, or are getting it from the registry right now.
-        case hold = 0
+        case hold
         /// Get it for the cluster if you do not have it.
-        case get = 1
+        case get
     }
 
     struct Ask: Equatable {
@@ -46,133 +46,77 @@ enum ShareMessage: Equatable {
         var secret: String
     }
 
-    /// Longest text; a registry's token may be long.
-    static let textBytesMax = 64 << 10
     static let shortTextBytesMax = 1024
     static let payloadBytesMax = 512 << 10
     /// Logins that count for one reference: those of a registry and its mirrors.
     static let loginMarksMax = 64
 
-    private enum Kind: UInt8 {
-        case ask = 1
-        case refused, wantLogin, anonymous, login, waiting, bytes, end, askResolution, resolution
-        case wantToken, noToken, token
-    }
-
-    var encoded: [UInt8] {
-        var writer = ByteWriter()
-        func begin(_ kind: Kind) { writer.append(kind.rawValue) }
+    var proto: Peerbuild_Peer_V1_ImageMessage {
+        var message = Peerbuild_Peer_V1_ImageMessage()
         switch self {
         case .ask(let ask):
-            begin(.ask)
-            writer.append(ask.mode.rawValue)
-            Self.append(ask.blob, to: &writer)
-            writer.append(ask.offset)
-            writer.append(text: ask.repository)
-        case .refused(let why):
-            begin(.refused)
-            writer.append(text: String(decoding: why.utf8.filter { $0 >= 32 }.prefix(512), as: UTF8.self))
-        case .wantLogin(let host):
-            begin(.wantLogin)
-            writer.append(text: host)
-        case .login(nil): begin(.anonymous)
-        case .login(let login?):
-            begin(.login)
-            writer.appendBlock(login.username.utf8)
-            writer.appendBlock(login.secret.utf8)
-        case .wantToken(let request):
-            begin(.wantToken)
-            for text in [request.host, request.realm, request.service, request.scopes.joined(separator: " ")] {
-                writer.appendBlock(text.utf8)
+            message.fetch = .with {
+                ($0.pull, $0.blob) = (ask.mode == .get, Self.blob(ask.blob))
+                ($0.offset, $0.repository) = (ask.offset, ask.repository)
             }
-        case .token(nil): begin(.noToken)
+        case .refused(let why):
+            message.refused = String(decoding: why.utf8.filter { $0 >= 32 }.prefix(512), as: UTF8.self)
+        case .wantLogin(let host): message.credentialsHost = host
+        case .login(nil): message.anonymous = true
+        case .login(let login?):
+            message.credentials = .with { ($0.username, $0.secret) = (login.username, login.secret) }
+        case .wantToken(let request): message.tokenRequest = PeerMessage.tokenRequest(request)
+        case .token(nil): message.noToken = true
         case .token(let token?):
-            begin(.token)
-            writer.appendBlock(token.text.utf8)
-            writer.append(UInt32(clamping: token.lifetimeSeconds))
-        case .waiting: begin(.waiting)
-        case .bytes(let bytes):
-            begin(.bytes)
-            writer.append(contentsOf: bytes)
-        case .end: begin(.end)
+            message.token = .with {
+                ($0.text, $0.lifetimeSeconds) = (token.text, UInt32(clamping: token.lifetimeSeconds))
+            }
+        case .waiting: message.waiting = true
+        case .bytes(let bytes): message.data = Data(bytes)
+        case .end: message.end = true
         case .askResolution(let reference, let logins):
-            begin(.askResolution)
-            writer.append(text: reference)
-            writer.append(UInt8(clamping: min(logins.count, Self.loginMarksMax)))
-            for login in logins.prefix(Self.loginMarksMax) { writer.append(contentsOf: login.bytes) }
+            message.resolve.reference = reference
+            message.resolve.credentialsHashes = logins.prefix(Self.loginMarksMax).map { Data($0.bytes) }
         case .resolution(let descriptor, let age):
-            begin(.resolution)
-            Self.append(descriptor, to: &writer)
-            writer.append(age)
+            message.resolution = .with { ($0.blob, $0.ageSeconds) = (Self.blob(descriptor), age) }
         }
-        return writer.bytes
+        return message
     }
 
-    init(decoding bytes: [UInt8]) throws(CodecError) {
-        var reader = ByteReader(bytes)
-        guard let kind = Kind(rawValue: try reader.read()) else { throw .invalid(field: "kind") }
-        switch kind {
-        case .ask:
-            guard let mode = Mode(rawValue: try reader.read()) else { throw .invalid(field: "mode") }
+    init(decoding bytes: [UInt8]) throws {
+        switch try Peerbuild_Peer_V1_ImageMessage(serializedBytes: bytes).kind {
+        case .fetch(let fetch):
             self = .ask(
                 Ask(
-                    mode: mode, blob: try Self.descriptor(&reader), offset: try reader.read(),
-                    repository: try reader.readText("repository", limit: Self.shortTextBytesMax)))
-        case .refused: self = .refused(try reader.readText("reason", limit: Self.shortTextBytesMax))
-        case .wantLogin: self = .wantLogin(host: try reader.readText("host", limit: Self.shortTextBytesMax))
+                    mode: fetch.pull ? .get : .hold, blob: try Self.descriptor(fetch.blob), offset: fetch.offset,
+                    repository: try Self.text(fetch.repository)))
+        case .refused(let why): self = .refused(try Self.text(why))
+        case .credentialsHost(let host): self = .wantLogin(host: try Self.text(host))
         case .anonymous: self = .login(nil)
-        case .login:
-            self = .login(
-                Login(username: try Self.secret(&reader, "user name"), secret: try Self.secret(&reader, "secret")))
-        case .wantToken:
-            self = .wantToken(
-                RegistryTokenRequest(
-                    host: try Self.secret(&reader, "host"), realm: try Self.secret(&reader, "realm"),
-                    service: try Self.secret(&reader, "service"),
-                    scopes: try Self.secret(&reader, "scopes").split(separator: " ").map(String.init)))
+        case .credentials(let login): self = .login(Login(username: login.username, secret: login.secret))
+        case .tokenRequest(let request): self = .wantToken(PeerMessage.tokenRequest(request))
         case .noToken: self = .token(nil)
-        case .token:
-            let text = try Self.secret(&reader, "token")
-            self = .token(RegistryToken(text: text, lifetimeSeconds: Int64(try reader.read(UInt32.self))))
+        case .token(let token):
+            self = .token(RegistryToken(text: token.text, lifetimeSeconds: Int64(token.lifetimeSeconds)))
         case .waiting: self = .waiting
-        case .bytes:
-            guard reader.remaining <= Self.payloadBytesMax else { throw .outOfRange(field: "bytes") }
-            self = .bytes(try reader.read(count: reader.remaining))
+        case .data(let data): self = .bytes([UInt8](data))
         case .end: self = .end
-        case .askResolution:
-            let reference = try reader.readText("reference", limit: Self.shortTextBytesMax)
-            let count = Int(try reader.read(UInt8.self))
-            guard count <= Self.loginMarksMax else { throw .outOfRange(field: "logins") }
-            var logins: [Digest] = []
-            for _ in 0..<count { logins.append(try Self.digest(&reader)) }
-            self = .askResolution(reference, logins: logins)
-        case .resolution: self = .resolution(try Self.descriptor(&reader), ageSeconds: try reader.read())
+        case .resolve(let query) where query.credentialsHashes.count <= Self.loginMarksMax:
+            self = .askResolution(
+                try Self.text(query.reference), logins: try query.credentialsHashes.map(PeerMessage.digest))
+        case .resolution(let found): self = .resolution(try Self.descriptor(found.blob), ageSeconds: found.ageSeconds)
+        case .resolve, nil: throw PeerCallError.malformed("an invalid message about an image")
         }
-        try reader.finish()
     }
 
-    private static func secret(_ reader: inout ByteReader, _ field: String) throws(CodecError) -> String {
-        guard let text = String(validating: try reader.readBlock(field, limit: textBytesMax), as: UTF8.self) else {
-            throw .invalid(field: field)
-        }
-        return text
+    private static func text(_ text: String) throws -> String { try PeerMessage.text(text, bytesMax: shortTextBytesMax) }
+
+    private static func blob(_ blob: Descriptor) -> Peerbuild_Peer_V1_Blob {
+        .with { ($0.mediaType, $0.digest, $0.size) = (blob.mediaType, Data(blob.digest.bytes), blob.size) }
     }
 
-    private static func append(_ descriptor: Descriptor, to writer: inout ByteWriter) {
-        writer.append(contentsOf: descriptor.digest.bytes)
-        writer.append(UInt64(clamping: descriptor.size))
-        writer.append(text: descriptor.mediaType)
-    }
-
-    private static func digest(_ reader: inout ByteReader) throws(CodecError) -> Digest {
-        guard let digest = Digest(bytes: try reader.read(count: 32)) else { throw .invalid(field: "digest") }
-        return digest
-    }
-
-    private static func descriptor(_ reader: inout ByteReader) throws(CodecError) -> Descriptor {
-        let digest = try digest(&reader)
-        guard let size = Int64(exactly: try reader.read(UInt64.self)) else { throw .outOfRange(field: "size") }
-        return Descriptor(
-            mediaType: try reader.readText("media type", limit: shortTextBytesMax), digest: digest, size: size)
+    private static func descriptor(_ blob: Peerbuild_Peer_V1_Blob) throws -> Descriptor {
+        guard blob.size >= 0 else { throw PeerCallError.malformed("a blob of \(blob.size) bytes") }
+        return Descriptor(mediaType: try text(blob.mediaType), digest: try PeerMessage.digest(blob.digest), size: blob.size)
     }
 }

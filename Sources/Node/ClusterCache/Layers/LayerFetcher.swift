@@ -210,14 +210,10 @@ package struct LayerFetcher: Sendable {
     }
 
     private func pull(_ blob: Descriptor, from peer: PeerID, waits: Bool) async throws {
-        let stream = try await dialer.open(.blob, to: peer)
         let pulled = ByteCount()
-        try await withTaskCancellationHandler {
-            defer { stream.reset() }
+        try await dialer.withStream(.blob, to: peer) { stream in
             try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(blob.digest.bytes) })
             try await self.blobs.pullBlob(blob.digest, from: stream, waits: waits) { pulled.add($0) }
-        } onCancel: {
-            stream.reset()
         }
         counters.add(pulled: pulled.value, from: peer)
         TransferTally.current?.add(pulled: pulled.value, from: peer)

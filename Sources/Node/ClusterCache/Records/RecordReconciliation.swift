@@ -7,6 +7,7 @@ internal import Interfaces
 package import Logging
 internal import OCI
 internal import Solver
+internal import SwiftProtobuf
 
 /// Makes one result of two that nodes made of a key while they could not talk to each other.
 ///
@@ -76,21 +77,15 @@ package actor RecordReconciliation {
 
     /// A peer has results that rank before this node's: it says how many seconds back.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
-        guard let message = try await stream.receive() else { return }
-        var reader = ByteReader(message)
-        let seconds = try reader.read(UInt32.self)
+        let seconds = try await stream.receive(Peerbuild_Peer_V1_ReconcileRequest.self).ageSeconds
+        try await stream.send(Google_Protobuf_Empty())
         await stream.finish()
         handle(.asked(peer, since: Self.now() - Int64(seconds)))
     }
 
     private func ask(_ peer: PeerID, since: Int64) async throws {
-        var writer = ByteWriter(capacity: 4)
-        writer.append(UInt32(clamping: Self.now() - since))
-        let stream = try await dialer.open(.reunion, to: peer)
-        defer { stream.reset() }
-        try await stream.send(writer.bytes)
-        await stream.finish()
-        while try await stream.receive() != nil {}
+        let request = Peerbuild_Peer_V1_ReconcileRequest.with { $0.ageSeconds = UInt32(clamping: Self.now() - since) }
+        let _: Google_Protobuf_Empty = try await dialer.call(.reunion, at: peer, request)
     }
 
     private func compare(with peer: PeerID, since: Int64, number: UInt64) async {

@@ -8,7 +8,6 @@ package import OCI
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
-internal import Tasks
 
 /// Offers results to one node, one after the other: the asking side of "copies".
 package struct CopyCall: Sendable {
@@ -78,23 +77,16 @@ package struct CopyCall: Sendable {
 
     /// Tells the node's answer to each offer, by the offer's position.
     ///
-    /// - Throws: when the node takes nothing more: it drains, is full, does not answer, or is too old for the call.
+    /// - Throws: when the node takes nothing more: it drains, is full or does not answer.
     func give(
         _ offers: [Peerbuild_Peer_V1_CopyOffer], answered: @Sendable (Int, Peerbuild_Peer_V1_CopyAnswer) async -> Void
     ) async throws {
-        let silence = PeerCallError.timedOut(service: PeerService.copies.rawValue, taker)
-        let stream = try await withTimeLimit(Self.firstWordLimit, orThrow: silence) {
-            try await dialer.open(.copies, to: taker)
-        }
-        func answer(within limit: Duration) async throws -> Peerbuild_Peer_V1_CopyAnswer {
-            let answer = try await withTimeLimit(limit, orThrow: silence) {
-                try await stream.receive(Peerbuild_Peer_V1_CopyAnswer.self)
+        try await dialer.withStream(.copies, to: taker) { stream in
+            func answer(within timeout: Duration) async throws -> Peerbuild_Peer_V1_CopyAnswer {
+                let answer = try await stream.receive(Peerbuild_Peer_V1_CopyAnswer.self, timeout: timeout)
+                guard !answer.draining else { throw Closed(description: "it is draining") }
+                return answer
             }
-            guard !answer.draining else { throw Closed(description: "it is draining") }
-            return answer
-        }
-        try await withTaskCancellationHandler {
-            defer { stream.reset() }
             _ = try await answer(within: Self.firstWordLimit)
             var refusals = 0
             for (index, offer) in offers.enumerated() {
@@ -105,8 +97,6 @@ package struct CopyCall: Sendable {
                 guard refusals < Self.refusalsMax else { throw Closed(description: answer.refusal) }
             }
             await stream.finish()
-        } onCancel: {
-            stream.reset()
         }
     }
 

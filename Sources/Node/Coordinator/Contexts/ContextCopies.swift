@@ -2,6 +2,7 @@ package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Execution
+internal import Foundation
 internal import Gossip
 internal import Interfaces
 package import Logging
@@ -9,6 +10,7 @@ internal import OCI
 internal import Scheduler
 package import Snapshots
 internal import Solver
+internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 internal import Telemetry
@@ -80,7 +82,7 @@ package final class ContextCopies: Sendable {
         let members = dialer.livePeers.map(\.id)
         guard let keeper = ContextPlaces.keeper(of: directory, coordinator: dialer.selfID, among: members) else { return }
         do {
-            _ = try await ask(.keep(directory: directory, layer), keeper)
+            _ = try await call(keeper, about: directory, offering: layer)
         } catch {
             logger.debug(
                 "a node takes no copy of a client's directory",
@@ -100,7 +102,7 @@ package final class ContextCopies: Sendable {
         defer { held.release() }
         let reading = SnapshotSelection(
             tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]), selections: nil)
-        let late = PeerCallError.timedOut(service: PeerService.layer.rawValue, holder)
+        let late = PeerCallError.timedOut(.layer, holder)
         let reason = "fetching the client's files from \(dialer.name(of: holder)), where an earlier build left them"
         do {
             try await WaitNotice.during(reason, progress) { _ in
@@ -125,8 +127,7 @@ package final class ContextCopies: Sendable {
         return await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
             for peer in candidates where peer != dialer.selfID {
                 group.addTask { [self] in
-                    guard case .copy(let layer?)? = try? await ask(.find(directory: directory), peer),
-                        layer.bytes <= Self.copiedBytesMax
+                    guard let layer = try? await call(peer, about: directory), layer.bytes <= Self.copiedBytesMax
                     else { return nil }
                     return (layer, peer)
                 }
@@ -137,21 +138,17 @@ package final class ContextCopies: Sendable {
         }
     }
 
-    /// The peer's answer, if it gives one.
-    private func ask(_ message: ContextMessage, _ peer: PeerID) async throws -> ContextMessage? {
-        let dialer = dialer
-        let late = PeerCallError.timedOut(service: PeerService.directories.rawValue, peer)
-        return try await withTimeLimit(Self.answerLimit, orThrow: late) {
-            let stream = try await dialer.open(.directories, to: peer)
-            return try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                try await stream.send(message.encoded())
-                await stream.finish()
-                return try await stream.receive().map { try ContextMessage(decoding: $0) }
-            } onCancel: {
-                stream.reset()
-            }
+    /// Offers a replica to the peer, or without `offering` returns the replica that the peer has.
+    private func call(
+        _ peer: PeerID, about directory: Digest, offering layer: LayerDescriptor? = nil
+    ) async throws -> LayerDescriptor? {
+        let request = Peerbuild_Peer_V1_ContextRequest.with {
+            $0.directory = Data(directory.bytes)
+            if let layer { $0.replicate = PeerMessage.layer(layer) }
         }
+        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
+            .directories, at: peer, request, timeout: Self.answerLimit)
+        return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
     }
 
     // MARK: The keeper's side
@@ -163,21 +160,20 @@ package final class ContextCopies: Sendable {
 
     /// Answers a peer, or takes the copy that it offers.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
-        guard let bytes = try await stream.receive() else { throw PeerCallError.ended }
-        switch try ContextMessage(decoding: bytes) {
-        case .find(let directory):
-            try await stream.send(ContextMessage.copy(copy(of: directory)).encoded())
-            await stream.finish()
-        case .keep(let directory, let layer):
-            guard layer.bytes <= Self.copiedBytesMax else {
-                throw PeerCallError.malformed("a directory of \(layer.bytes) bytes to keep")
-            }
-            // The home need not wait.
-            await stream.finish()
-            try await pull(layer, from: peer)
-            keep(layer, of: directory)
-        case .copy: throw PeerCallError.malformed("an answer instead of a question")
+        let request = try await stream.receive(Peerbuild_Peer_V1_ContextRequest.self)
+        let directory = try PeerMessage.digest(request.directory)
+        var response = Peerbuild_Peer_V1_ContextResponse()
+        if let layer = copy(of: directory) { response.replica = PeerMessage.layer(layer) }
+        // The coordinator does not wait for the pull.
+        try await stream.send(response)
+        await stream.finish()
+        guard request.hasReplicate else { return }
+        let layer = try PeerMessage.layer(request.replicate)
+        guard layer.bytes <= Self.copiedBytesMax else {
+            throw PeerCallError.malformed("a directory of \(layer.bytes) bytes to keep")
         }
+        try await pull(layer, from: peer)
+        keep(layer, of: directory)
     }
 
     private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {

@@ -12,6 +12,7 @@ internal import Logging
 internal import OCI
 internal import Scheduler
 internal import Solver
+internal import SwiftProtobuf
 internal import Worker
 
 /// Places a vertex and runs it there, on this node or a peer.
@@ -198,10 +199,7 @@ struct Dispatcher: Sendable {
     func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
         guard node != dialer.selfID else { return executor.prefetcher.add([reading]) }
         do {
-            let stream = try await dialer.open(.prefetch, to: node)
-            try await stream.send(PeerMessage.prefetch(reading))
-            await stream.finish()
-            while try await stream.receive() != nil {}
+            let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, PeerMessage.prefetch(reading))
         } catch {
             logger.debug(
                 "cannot ask a node to prefetch a tree",

@@ -1,8 +1,8 @@
-package import ClusterModel
+internal import ClusterModel
 internal import Gossip
 internal import LLB
 internal import OCI
-internal import Cluster
+package import Cluster
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
@@ -46,14 +46,12 @@ package actor StepTimes {
     }
 
     /// Serves "times".
-    package func serve(_ stream: any PeerStream) async throws {
-        let request = try await stream.receive(Peerbuild_Peer_V1_TimesRequest.self)
+    package func serve(_ request: Peerbuild_Peer_V1_TimesRequest) async throws -> Peerbuild_Peer_V1_TimesResponse {
         let count = request.observed.count + request.wanted.count
         guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
         for (name, seconds) in request.observed { await placer.ran(name, seconds: seconds) }
         var answer = Peerbuild_Peer_V1_TimesResponse()
         answer.known = await placer.known(request.wanted)
-        try await stream.send(answer)
-        await stream.finish()
+        return answer
     }
 }

@@ -69,9 +69,7 @@ package struct SessionServer: Sendable {
             reply.username = credentials.username
             reply.password = credentials.secret
         case .registryToken(let asked):
-            let request = RegistryTokenRequest(
-                host: asked.host, realm: asked.realm, service: asked.service, scopes: asked.scopes)
-            guard let token = try await session.registryToken(for: request) else { break }
+            guard let token = try await session.registryToken(for: PeerMessage.tokenRequest(asked)) else { break }
             reply.found = true
             reply.token = token.text
             reply.tokenLifetimeSeconds = token.lifetimeSeconds

@@ -6,7 +6,6 @@ internal import Foundation
 internal import Gossip
 internal import Interfaces
 internal import Synchronization
-internal import Tasks
 internal import Wire
 internal import Worker
 
@@ -124,16 +123,9 @@ final class Doctor: Sendable {
     // MARK: The peer service
 
     func ask(_ member: Member, _ request: Request, within timeout: Duration = requestTimeout) async throws -> Response {
-        let late = PeerCallError.timedOut(service: PeerService.doctor.rawValue, member.id)
-        return try await withTimeLimit(timeout, orThrow: late) { [cluster = peers.cluster] in
-            let stream = try await cluster.open(.doctor, to: member.id)
-            return try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                try await stream.send(Array(try JSONEncoder().encode(request)))
-                return try JSONDecoder().decode(Response.self, from: Data(try await stream.receive() ?? []))
-            } onCancel: {
-                stream.reset()
-            }
+        try await peers.cluster.withStream(.doctor, to: member.id, timeout: timeout) { stream in
+            try await stream.send(Array(try JSONEncoder().encode(request)))
+            return try JSONDecoder().decode(Response.self, from: Data(try await stream.receive() ?? []))
         }
     }
 

@@ -52,11 +52,11 @@ struct DrainService: Sendable {
         from member: Member, _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value {
         do {
-            let silence = PeerCallError.timedOut(service: PeerService.drain.rawValue, member.id)
+            let silence = PeerCallError.timedOut(.drain, member.id)
             return try await withTimeLimit(silenceLimit, orThrow: silence, body)
         } catch {
             try Task.checkCancellation()
-            throw DrainError.unanswered(member.name, version: member.version, cause: "\(error)")
+            throw DrainError.unanswered(member.name, cause: "\(error)")
         }
     }
 
@@ -79,10 +79,7 @@ struct DrainService: Sendable {
 
     /// Does what the peer asks; a drain ends with the first news that cannot be sent.
     func serve(_ stream: any PeerStream) async throws {
-        let late = PeerCallError.malformed("no request within \(Self.silenceLimit)")
-        let request = try await withTimeLimit(Self.silenceLimit, orThrow: late) {
-            try await stream.receive(Peerbuild_Peer_V1_DrainRequest.self)
-        }
+        let request = try await stream.receive(Peerbuild_Peer_V1_DrainRequest.self, timeout: Self.silenceLimit)
         let limit = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
         do {
             try await carryOut(request.hasCordon ? .cordon(request.cordon) : .drain(within: limit)) { news in

@@ -137,7 +137,7 @@ enum DrainError: Error, CustomStringConvertible {
     case stopping(String)
     case uncordoned(String)
     case ambiguous(String, ids: [PeerID])
-    case unanswered(String, version: String, cause: String)
+    case unanswered(String, cause: String)
     case refused(String)
 
     var description: String {
@@ -146,8 +146,8 @@ enum DrainError: Error, CustomStringConvertible {
         case .uncordoned(let node): "node \(node) was uncordoned before its drain was over"
         case .ambiguous(let node, let ids):
             "several members are called \"\(node)\"; name one by its id: \(ids.map { "\($0)" }.joined(separator: ", "))"
-        case .unanswered(let node, let version, let cause):
-            "node \(node), version \(version), has stopped, is out of reach or is too old for the call (\(cause)); "
+        case .unanswered(let node, let cause):
+            "node \(node) has stopped or is unreachable (\(cause)); "
                 + "see `peerbuild status`, or address it with --addr"
         case .refused(let reason): reason
         }

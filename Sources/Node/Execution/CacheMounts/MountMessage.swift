@@ -1,6 +1,9 @@
+internal import Cluster
 internal import ClusterModel
+internal import Foundation
 internal import OCI
 internal import Solver
+internal import SwiftProtobuf
 internal import Transfer
 
 /// What a node has of a cache mount, in all its directories together.
@@ -12,7 +15,7 @@ struct MountStatus: Hashable, Sendable {
     var failure: KeptMount.Failure?
 }
 
-/// A message about a cache mount; on the wire it follows the key of the mount.
+/// A message about a cache mount.
 enum MountMessage: Hashable, Sendable {
     /// Asks for `status`, once the writes of all finished steps are in snapshots; names the requester's generation.
     case find(MountGeneration)
@@ -31,89 +34,73 @@ enum MountMessage: Hashable, Sendable {
 
     private static let textBytesMax = KeptMount.idBytesMax
 
-    func encoded(about key: String) -> [UInt8] {
-        var writer = ByteWriter()
-        writer.append(text: key)
+    func encoded(about key: String) throws -> [UInt8] {
+        var message = Peerbuild_Peer_V1_MountMessage()
+        message.key = key
         switch self {
-        case .find(let generation):
-            writer.append(UInt8(1))
-            generation.encode(to: &writer)
+        case .find(let generation): message.find = Self.data(generation.encode)
         case .status(let status):
-            writer.append(UInt8(2))
-            status.generation.encode(to: &writer)
-            status.vector.encode(to: &writer)
-            writer.append(UInt8(status.failure?.isPermanent == true ? 1 : 0))
-            writer.appendBlock((status.failure?.reason ?? "").utf8.prefix(Self.textBytesMax))
+            message.status.generation = Self.data(status.generation.encode)
+            message.status.vector = Self.data(status.vector.encode)
+            message.status.failure = Self.cut(status.failure?.reason ?? "")
+            message.status.permanent = status.failure?.isPermanent == true
         case .open(let generation, let vector):
-            writer.append(UInt8(3))
-            writer.append(generation)
-            vector.encode(to: &writer)
-        case .snapshot(nil): writer.append(UInt8(4))
+            (message.open.generation, message.open.vector) = (generation, Self.data(vector.encode))
+        case .snapshot(nil): message.noSnapshot = true
         case .snapshot(let snapshot?):
-            writer.append(UInt8(5))
-            writer.append(contentsOf: snapshot.layer.id.bytes)
-            writer.append(UInt64(snapshot.layer.bytes))
-            snapshot.vector.encode(to: &writer)
-        case .verify(let layer):
-            writer.append(UInt8(6))
-            writer.append(contentsOf: layer.bytes)
+            message.snapshot.layer = PeerMessage.layer(snapshot.layer)
+            message.snapshot.vector = Self.data(snapshot.vector.encode)
+        case .verify(let layer): message.verify = Data(layer.bytes)
         case .replicate(let id, let bytes, let isUrgent):
-            writer.append(UInt8(7))
-            writer.appendBlock(id.utf8.prefix(Self.textBytesMax))
-            writer.append(UInt64(bytes))
-            writer.append(UInt8(isUrgent ? 1 : 0))
-        case .done(let refusal):
-            writer.append(UInt8(8))
-            writer.appendBlock(refusal.utf8.prefix(Self.textBytesMax))
-        case .working: writer.append(UInt8(9))
+            message.replicate = .with { ($0.id, $0.bytes, $0.urgent) = (Self.cut(id), bytes, isUrgent) }
+        case .done(let refusal): message.done = Self.cut(refusal)
+        case .working: message.working = true
         }
-        return writer.bytes
+        return try message.serializedBytes()
     }
 
-    static func decode(_ bytes: [UInt8]) throws(CodecError) -> (key: String, message: MountMessage) {
-        var reader = ByteReader(bytes)
-        // It becomes a part of a path.
-        let key = try reader.readText("key", limit: 2 * Digest.byteCount)
-        guard Digest(hex: key) != nil else { throw .invalid(field: "key") }
-        let message: MountMessage
-        switch try reader.read(UInt8.self) {
-        case 1: message = .find(try MountGeneration(from: &reader))
-        case 2:
-            var status = MountStatus(generation: try MountGeneration(from: &reader))
-            status.vector = try VersionVector(from: &reader)
-            let (isPermanent, reason) = (try reader.read(UInt8.self) != 0, try text(&reader))
-            if !reason.isEmpty { status.failure = .init(reason: reason, isPermanent: isPermanent) }
-            message = .status(status)
-        case 3: message = .open(generation: try reader.read(), beyond: try VersionVector(from: &reader))
-        case 4: message = .snapshot(nil)
-        case 5:
-            let layer = LayerDescriptor(id: try digest(&reader), bytes: try size(&reader))
-            message = .snapshot(.init(layer: layer, vector: try VersionVector(from: &reader)))
-        case 6: message = .verify(try digest(&reader))
-        case 7:
-            message = .replicate(
-                id: try text(&reader), bytes: try size(&reader), isUrgent: try reader.read(UInt8.self) != 0)
-        case 8: message = .done(refusal: try text(&reader))
-        case 9: message = .working
-        default: throw .invalid(field: "message about a cache mount")
+    static func decode(_ bytes: [UInt8]) throws -> (key: String, message: MountMessage) {
+        let message = try Peerbuild_Peer_V1_MountMessage(serializedBytes: bytes)
+        // The key becomes a part of a path.
+        guard Digest(hex: message.key) != nil else { throw PeerCallError.malformed("an invalid cache mount key") }
+        return (message.key, try decode(message.kind))
+    }
+
+    private static func decode(_ kind: Peerbuild_Peer_V1_MountMessage.OneOf_Kind?) throws -> MountMessage {
+        switch kind {
+        case .find(let generation): return .find(try read(generation, MountGeneration.init(from:)))
+        case .status(let message):
+            var status = MountStatus(generation: try read(message.generation, MountGeneration.init(from:)))
+            status.vector = try read(message.vector, VersionVector.init(from:))
+            if !message.failure.isEmpty {
+                status.failure = .init(reason: cut(message.failure), isPermanent: message.permanent)
+            }
+            return .status(status)
+        case .open(let open):
+            return .open(generation: open.generation, beyond: try read(open.vector, VersionVector.init(from:)))
+        case .noSnapshot: return .snapshot(nil)
+        case .snapshot(let snapshot):
+            let vector = try read(snapshot.vector, VersionVector.init(from:))
+            return .snapshot(.init(layer: try PeerMessage.layer(snapshot.layer), vector: vector))
+        case .verify(let layer): return .verify(try PeerMessage.digest(layer))
+        case .replicate(let offer) where (0...LayerDescriptor.bytesMax).contains(offer.bytes):
+            return .replicate(id: cut(offer.id), bytes: offer.bytes, isUrgent: offer.urgent)
+        case .done(let refusal): return .done(refusal: cut(refusal))
+        case .working: return .working
+        case .replicate, nil: throw PeerCallError.malformed("an invalid message about a cache mount")
         }
-        try reader.finish()
-        return (key, message)
     }
 
-    private static func text(_ reader: inout ByteReader) throws(CodecError) -> String {
-        String(decoding: try reader.readBlock("text", limit: textBytesMax), as: UTF8.self)
+    private static func cut(_ text: String) -> String { String(decoding: text.utf8.prefix(textBytesMax), as: UTF8.self) }
+
+    private static func data(_ encode: (inout ByteWriter) -> Void) -> Data {
+        var writer = ByteWriter()
+        encode(&writer)
+        return Data(writer.bytes)
     }
 
-    private static func size(_ reader: inout ByteReader) throws(CodecError) -> Int64 {
-        guard let bytes = Int64(exactly: try reader.read(UInt64.self)), bytes <= LayerDescriptor.bytesMax else {
-            throw .outOfRange(field: "size")
-        }
-        return bytes
-    }
-
-    private static func digest(_ reader: inout ByteReader) throws(CodecError) -> Digest {
-        if let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) { return digest }
-        throw .truncated
+    private static func read<Value>(_ data: Data, _ decode: (inout ByteReader) throws -> Value) throws -> Value {
+        var reader = ByteReader([UInt8](data))
+        return try decode(&reader)
     }
 }

@@ -75,7 +75,7 @@ struct MountPeers: Sendable {
                 let answer = try MountMessage.decode(bytes).message
                 if answer != .working { return (stream, answer) }
             }
-            throw PeerCallError.timedOut(service: PeerService.mounts.rawValue, peer)
+            throw PeerCallError.timedOut(.mounts, peer)
         } catch {
             stream.reset()
             throw error
@@ -94,7 +94,7 @@ struct MountPeers: Sendable {
                 repeat {
                     try await Task.sleep(for: Self.pollPeriod)
                 } while ContinuousClock.now < end && dialer.isLive(peer)
-                throw PeerCallError.timedOut(service: PeerService.mounts.rawValue, peer)
+                throw PeerCallError.timedOut(.mounts, peer)
             }
             guard let value = try await group.next() else { throw CancellationError() }
             return value

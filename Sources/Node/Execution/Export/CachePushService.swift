@@ -25,7 +25,7 @@ package struct CachePushService: Sendable {
     /// Writes for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
-        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+        try await BuildScope.joining(message.build) {
             try await serve(try request(message), on: stream)
         }
     }
@@ -101,13 +101,10 @@ package struct CachePushService: Sendable {
     package func push(
         _ request: CachePush.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        let stream = try await dialer.open(.cachePush, to: peer)
-        return try await withTaskCancellationHandler {
-            defer { stream.reset() }
+        try await dialer.withStream(.cachePush, to: peer) { stream in
             try await stream.send(
                 Peerbuild_Peer_V1_CachePushRequest.with {
                     $0.build = request.build
-                    $0.traceparent = BuildScope.traceparent
                     $0.coordinator = dialer.selfID.rawValue
                     $0.hasSession_p = request.session != nil
                     $0.type = request.cache.type
@@ -123,8 +120,6 @@ package struct CachePushService: Sendable {
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
             }
-        } onCancel: {
-            stream.reset()
         }
     }
 

@@ -22,7 +22,7 @@ package struct PeerExportService: Sendable {
     /// Exports for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
-        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+        try await BuildScope.joining(message.build) {
             try await serve(try Self.request(message, dialer), on: stream)
         }
     }
@@ -129,11 +129,7 @@ package struct PeerExportService: Sendable {
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
-        // A node that does not know statements would leave them out.
-        let isAttested = request.items.contains { !$0.statements.isEmpty }
-        let stream = try await dialer.open(isAttested ? .attestedExport : .export, to: peer)
-        return try await withTaskCancellationHandler {
-            defer { stream.reset() }
+        try await dialer.withStream(.export, to: peer) { stream in
             try await stream.send(message(request))
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
@@ -145,15 +141,12 @@ package struct PeerExportService: Sendable {
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
             }
-        } onCancel: {
-            stream.reset()
         }
     }
 
     private func message(_ request: ExportRunner.Request) -> Peerbuild_Peer_V1_ExportRequest {
         .with {
             $0.build = request.build
-            $0.traceparent = BuildScope.traceparent
             $0.coordinator = dialer.selfID.rawValue
             $0.hasSession_p = request.session != nil
             $0.attributes = request.attributes

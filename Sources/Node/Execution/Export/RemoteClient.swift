@@ -71,9 +71,7 @@ final class RemoteClient: ClientSession {
         _ ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask, _ metadata: [String: String],
         _ body: @escaping @Sendable (RemoteOutput) async throws -> Void
     ) async throws {
-        let stream = try await dialer.open(.session, to: coordinator)
-        try await withTaskCancellationHandler {
-            defer { stream.reset() }
+        try await dialer.withStream(.session, to: home) { stream in
             try await stream.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
                     $0.build = id
@@ -82,8 +80,6 @@ final class RemoteClient: ClientSession {
                 })
             let isDirectory = if case .directoryOutput = ask { true } else { false }
             try await body(RemoteOutput(stream, isDirectory: isDirectory))
-        } onCancel: {
-            stream.reset()
         }
     }
 

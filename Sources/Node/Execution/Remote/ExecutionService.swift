@@ -37,9 +37,7 @@ package struct ExecutionService: Sendable {
     /// Runs the vertex that a peer sends, or lets the peer join the run of its key here, until the stream ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
-        // Homes of earlier versions name the build only as the group.
-        let build = request.reference.isEmpty ? request.group : request.reference
-        try await BuildScope.joining(build, traceparent: request.traceparent) { try await serve(request, on: stream) }
+        try await BuildScope.joining(request.reference) { try await serve(request, on: stream) }
     }
 
     private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {

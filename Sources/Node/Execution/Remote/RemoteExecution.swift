@@ -50,7 +50,7 @@ package struct RemoteExecution: Sendable {
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
     ) async throws -> StepRequest.Outcome? {
         var request = request
-        (request.traceparent, request.reference) = (BuildScope.traceparent, BuildScope.current?.build ?? "")
+        request.reference = BuildScope.current?.build ?? ""
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
             defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }

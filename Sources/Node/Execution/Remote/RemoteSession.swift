@@ -5,7 +5,6 @@ internal import Interfaces
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
-internal import Tasks
 
 /// The client's session as seen from an executor: every question goes to the home node, which has the client.
 final class RemoteSession: StepSession {
@@ -34,14 +33,7 @@ final class RemoteSession: StepSession {
     }
 
     func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        let reply = try await ask {
-            $0.registryToken = .with {
-                $0.host = request.host
-                $0.realm = request.realm
-                $0.service = request.service
-                $0.scopes = request.scopes
-            }
-        }
+        let reply = try await ask { $0.registryToken = PeerMessage.tokenRequest(request) }
         return reply.found ? RegistryToken(text: reply.token, lifetimeSeconds: reply.tokenLifetimeSeconds) : nil
     }
 
@@ -60,7 +52,7 @@ final class RemoteSession: StepSession {
     }
 
     private func ask(
-        _ fill: @escaping @Sendable (inout Peerbuild_Peer_V1_SessionRequest) -> Void
+        _ fill: (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
         let (dialer, coordinator, asker) = (dialer, coordinator, asker)
         let reply = try await withTimeLimit(
