@@ -166,7 +166,7 @@ struct KeyExchangeTests {
     }
 
     @Test func `a node without a key asks nobody and wakes for nothing`() {
-        var keyless = node(Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], isSecret: false))
+        var keyless = node(Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false))
         let effects =
             keyless.handle(.timer(peers(1...3)), at: Self.moment(1_000))
             + keyless.handle(.otherKey(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))

@@ -7,7 +7,7 @@ import Testing
 struct KeyRingBoundsTests {
     private static func print(_ number: UInt64) -> KeyFingerprint { KeyFingerprint(rawValue: number) }
 
-    private static let keyless = Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], isSecret: false)
+    private static let keyless = Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false)
 
     // MARK: Names
 

@@ -157,7 +157,7 @@ struct KeyRotationTests {
         machines.handle(.ordered(token: 3, .use(KeyFingerprint(rawValue: 1))), by: 0)
         #expect(machines.finished[0]?.last == .ring(.retired(KeyFingerprint(rawValue: 1))))
         var keyless = Rotation(
-            ring: Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], isSecret: false),
+            ring: Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false),
             settings: .init(graceSeconds: 1))
         let moment = Rotation.Moment(now: .zero, unixSeconds: 1)
         guard

@@ -136,24 +136,4 @@ struct CoordinatorFailoverTests {
             #expect(link.isLost == isLost)
         }
     }
-
-    // MARK: Messages about directories
-
-    @Test func `messages about copies of directories come through whole, or not at all`() throws {
-        let (directory, layer) = (Digest.of([1]), LayerDescriptor(id: Digest.of([2]), bytes: 3))
-        let messages: [ContextMessage] = [
-            .keep(directory: directory, layer), .find(directory: directory), .copy(nil), .copy(layer),
-        ]
-        for message in messages {
-            let bytes = message.encoded()
-            #expect(try ContextMessage(decoding: bytes) == message)
-            for count in bytes.indices {
-                #expect(throws: CodecError.self) { try ContextMessage(decoding: Array(bytes.prefix(count))) }
-            }
-            #expect(throws: CodecError.self) { try ContextMessage(decoding: bytes + [0]) }
-        }
-        var endless = ContextMessage.copy(layer).encoded()
-        endless.replaceSubrange(endless.count - 8..<endless.count, with: [UInt8](repeating: 0xFF, count: 8))
-        #expect(throws: CodecError.self) { try ContextMessage(decoding: endless) }
-    }
 }

@@ -28,7 +28,7 @@ struct KeylessClusterTests {
         let session = DirectorySession(
             id: "s", directory: "/", secrets: ["token": "t0p"],
             login: RegistryCredentials(username: "ann", secret: "word"))
-        let service = SessionServer(session: { _ in session }, givesSecrets: hasKey)
+        let service = SessionServer(session: { _ in session }, hasClusterKey: hasKey)
         for ask in [Peerbuild_Peer_V1_SessionRequest.OneOf_Ask.secret("token"), .credentialsHost("registry.test")] {
             let (near, far) = MemoryStream.pair()
             try await near.send(
@@ -57,7 +57,7 @@ struct KeylessClusterTests {
         let dialer = CuriousDialer()
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
-            counters: RuntimeCounters(), standing: PeerReputation(), givesLogins: hasKey, logger: logger)
+            counters: RuntimeCounters(), standing: PeerReputation(), hasClusterKey: hasKey, logger: logger)
         let login = RegistryLogin(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(

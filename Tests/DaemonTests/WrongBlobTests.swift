@@ -168,7 +168,7 @@ private struct Bench: Sendable {
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let share = ImageShare(
                 content: cluster.nodes[0].parts.blobs, registry: registry, resolutions: ResolutionCache(),
-                dialer: dialer, counters: RuntimeCounters(), standing: PeerReputation(), givesLogins: false,
+                dialer: dialer, counters: RuntimeCounters(), standing: PeerReputation(), hasClusterKey: false,
                 logger: logger)
             try await body(
                 Bench(

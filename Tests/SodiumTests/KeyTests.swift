@@ -56,8 +56,8 @@ final class ScratchDirectory {
         let text = "# new key first\n\(keys[0].base64)\n\n\(keys[1].base64)\n"
         let ring = try ClusterKeyRing(file: try scratch.write(text, mode: 0o600, as: "key"))
         #expect(ring.keys.map(\.base64) == keys.map(\.base64))
-        #expect(ring.isSecret)
-        #expect(try !ClusterKeyRing.withoutKey().isSecret)
+        #expect(ring.hasClusterKey)
+        #expect(try !ClusterKeyRing.withoutKey().hasClusterKey)
     }
 
     @Test func `an identity is made once and found again`() throws {

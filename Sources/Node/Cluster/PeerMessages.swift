@@ -4,7 +4,7 @@ package import Foundation
 package import OCI
 package import Interfaces
 package import Solver
-package import SwiftProtobuf
+internal import SwiftProtobuf
 
 /// Conversions between the cluster's values and their form on the peer link.
 ///

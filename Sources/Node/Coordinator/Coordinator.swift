@@ -36,7 +36,7 @@ package struct Coordinator: Sendable {
     let madeInputs = InputProvenance()
     let platforms: [Platform]
     /// Whether members may ask for secrets and logins of this node's clients: only those that have proved a cluster key.
-    let givesSecrets: Bool
+    let hasClusterKey: Bool
     /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
@@ -58,7 +58,7 @@ package struct Coordinator: Sendable {
     /// client's directory or of a running build's results, and looks for none.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
-        givesSecrets: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: OperatorFields,
+        hasClusterKey: Bool, copiesContexts: Bool, placementTimeout: Duration, provenanceFields: OperatorFields,
         frontends: FrontendRestrictions,
         logger: Logger
     ) throws {
@@ -67,7 +67,7 @@ package struct Coordinator: Sendable {
         (fetcher, exports) = (executing.fetcher, executing.exports)
         integrity = executing.integrity
         self.platforms = platforms
-        self.givesSecrets = givesSecrets
+        self.hasClusterKey = hasClusterKey
         self.provenanceFields = provenanceFields
         self.frontends = frontends
         self.logger = logger
@@ -106,7 +106,7 @@ package struct Coordinator: Sendable {
             contents: contents,
             dispatcher: Dispatcher(
                 placer: placer, nodeWait: nodeWait, times: times, executor: executing.executor, dialer: cluster,
-                keepsSecrets: !givesSecrets,
+                hasClusterKey: hasClusterKey,
                 logger: logger),
             jobs: jobs, dialer: cluster, leases: executing.leases, logger: logger)
     }
@@ -116,6 +116,6 @@ package struct Coordinator: Sendable {
 
     /// Answers questions of steps on other nodes for this node's clients.
     package var sessions: SessionServer {
-        SessionServer(session: { [solver] asker in await solver.session(of: asker) }, givesSecrets: givesSecrets)
+        SessionServer(session: { [solver] asker in await solver.session(of: asker) }, hasClusterKey: hasClusterKey)
     }
 }

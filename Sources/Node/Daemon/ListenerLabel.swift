@@ -69,7 +69,7 @@ struct ListenerLabel: Equatable {
             }
         }
         listener.isHere = machine == mark
-        // Of an older member only an address in common tells whether it is here.
+        // If the mark did not fit into the label, only a common address shows that the member is on this machine.
         if machine == nil || listener.isHere { listener.hosts.formUnion(hosts) } else { listener.elsewhere = hosts }
         return listener
     }

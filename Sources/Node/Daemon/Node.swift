@@ -62,7 +62,7 @@ package final class Node: Sendable {
         root = try NodeRoot(settings, logger)
         peers = try await PeerParts(settings, root: root, jobs: jobs, logger: logger)
 
-        let givesSecrets = root.ring.isSecret
+        let hasClusterKey = root.ring.hasClusterKey
         registry = RegistryClient(
             configuration: RegistryConfiguration(hosts: settings.registries, limits: settings.httpLimits),
             logger: logger)
@@ -70,13 +70,13 @@ package final class Node: Sendable {
         executing = try ExecutionParts(
             ExecutionParts.Settings(
                 slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
-                givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
+                hasClusterKey: hasClusterKey, trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
+            platforms: settings.platforms, hasClusterKey: hasClusterKey, copiesContexts: settings.copiesContexts,
             placementTimeout: settings.placementTimeout,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
             logger: logger)
@@ -89,7 +89,7 @@ package final class Node: Sendable {
         }
 
         history = try Self.history(
-            settings, root.stores, executing, namesNodes: givesSecrets, cluster: peers.cluster, jobs: jobs, logger)
+            settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
             live: peers.liveNode(root.stores, jobs),
@@ -121,14 +121,14 @@ package final class Node: Sendable {
     }
 
     private static func history(
-        _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
+        _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, hasClusterKey: Bool,
         cluster: ClusterShell, jobs: TaskRegistry, _ logger: Logger
     ) throws -> ClusterHistory {
         let store = try HistoryStore(
             root: stores.root + "/history",
             limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
         store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
-        let own = LocalCoordinator(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
+        let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
             let use = blobs.use()

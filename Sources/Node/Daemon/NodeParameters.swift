@@ -120,7 +120,7 @@ package struct NodeParameters: Sendable {
     package static let advertiseMax = 3
 
     /// Whether only nodes with a key can join; without, any program on this machine can.
-    package var hasClusterKey: Bool { keys.isSecret }
+    package var hasClusterKey: Bool { keys.hasClusterKey }
 
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {

@@ -44,7 +44,7 @@ struct NodeRoot: Sendable {
         stores = NodeStores(
             root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"), records: records)
         snapshots.learn(try stores.records.layerSizes())
-        guard settings.keys.isSecret || Node.isLoopback(settings.bind.host) else {
+        guard settings.keys.hasClusterKey || Node.isLoopback(settings.bind.host) else {
             throw NodeError.publicBind(settings.bind)
         }
         ring = try ClusterKeyRing.atStart(

@@ -26,7 +26,7 @@ package struct ExecutionParts: Sendable {
         /// How often peers are asked to keep layers that this node will come for.
         let leaseRenewalPeriod: Duration
         /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
-        let givesLogins: Bool
+        let hasClusterKey: Bool
         /// Sends trees to clients of other home nodes; nil where there is no client API.
         let trees: (any TreeSender)?
         /// How much of the disk the node may have.
@@ -35,13 +35,13 @@ package struct ExecutionParts: Sendable {
         let mounts: MountSettings
 
         package init(
-            slots: Int, spareSlots: Int?, leaseRenewalPeriod: Duration, givesLogins: Bool, trees: (any TreeSender)?,
+            slots: Int, spareSlots: Int?, leaseRenewalPeriod: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
             disk: DiskLimits, mounts: MountSettings
         ) {
             self.slots = slots
             self.spareSlots = spareSlots
             self.leaseRenewalPeriod = leaseRenewalPeriod
-            self.givesLogins = givesLogins
+            self.hasClusterKey = hasClusterKey
             self.trees = trees
             self.disk = disk
             self.mounts = mounts
@@ -103,7 +103,7 @@ package struct ExecutionParts: Sendable {
         let resolutions = ResolutionCache()
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
-            standing: fetcher.standing, givesLogins: settings.givesLogins, logger: logger)
+            standing: fetcher.standing, hasClusterKey: settings.hasClusterKey, logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },

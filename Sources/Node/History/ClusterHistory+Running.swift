@@ -14,7 +14,7 @@ extension ClusterHistory: ClusterBuilds {
     }
 
     package func otherCoordinators() async -> [(id: String, address: String)] {
-        own.namesNodes ? await peers.clientAddresses() : []
+        own.hasClusterKey ? await peers.clientAddresses() : []
     }
 
     package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {

@@ -124,16 +124,12 @@ struct HistoryPeers: Sendable {
 
     /// Writes the log of a build that another node leads, until the build has ended; the link's pings limit the wait.
     func follow(_ reference: String, created: Int64, _ write: RunningBuilds.LogWriter) async throws {
-        let answers = await askAll { _, stream in
-            try await stream.send(HistoryRequest.entries([reference]).encoded())
-            return try await Self.entries(on: stream, atMost: 1)
-        }
+        let answers = await entries(of: [reference])
         let coordinator = answers.first { $0.answer.contains { $0.created == created && $0.completed == nil } }
         guard let coordinator else { throw PeerCallError.ended }
-        let stream = try await dialer.open(.history, to: coordinator.peer)
-        try await withTaskCancellationHandler {
-            defer { stream.reset() }
-            try await stream.send(HistoryRequest.follow(reference: reference, created: created).encoded())
+        try await dialer.withStream(.history, to: coordinator.peer) { stream in
+            try await stream.send(
+                HistoryRequest.with { $0.follow = .with { ($0.reference, $0.time) = (reference, created) } })
             while let piece = try await stream.receive() {
                 guard !piece.isEmpty else { return }
                 try await write(piece)
@@ -147,7 +143,7 @@ struct HistoryPeers: Sendable {
         let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.coordinatorsMax))
         let answers = await askAll(members) { _, stream -> [String] in
             try await stream.send(HistoryRequest.with { $0.addresses = true })
-            return try await stream.receive(HistoryResponse.self).addresses.prefix(Self.homesMax).map {
+            return try await stream.receive(HistoryResponse.self).addresses.prefix(Self.coordinatorsMax).map {
                 String(decoding: $0.utf8.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self)
             }
         }

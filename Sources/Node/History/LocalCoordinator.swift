@@ -6,14 +6,14 @@ package struct LocalCoordinator: Sendable {
     let builds = Promise<any RunningBuilds>()
     /// Where that API listens.
     let addresses = Promise<[String]>()
-    let namesNodes: Bool
+    let hasClusterKey: Bool
     let stopOrphans: @Sendable (_ reference: String) -> Bool
 
     /// `namesNodes`: clients may be sent to other members, and with them their secrets.
     ///
     /// `stopOrphans` stops the steps here that go on for a build without a home, and tells whether there were any.
-    package init(namesNodes: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
-        self.namesNodes = namesNodes
+    package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
+        self.hasClusterKey = hasClusterKey
         self.stopOrphans = stopOrphans
     }
 }

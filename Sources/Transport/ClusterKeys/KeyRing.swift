@@ -55,15 +55,15 @@ package struct KeyRing<Key: RingKey>: Sendable {
     /// stay comparable.
     package private(set) var mapKey: [UInt8]
     /// Whether the keys are secret; false for a node without a key, which must stay on loopback.
-    package let isSecret: Bool
+    package let hasClusterKey: Bool
 
     /// A ring of at least one entry, each in service or retired and named in `removed`.
-    package init(entries: [Entry], removed: [KeyRank] = [], mapKey: [UInt8], isSecret: Bool = true) {
+    package init(entries: [Entry], removed: [KeyRank] = [], mapKey: [UInt8], hasClusterKey: Bool = true) {
         precondition(!entries.isEmpty, "a ring without a key")
         self.entries = entries
         self.removed = removed.sorted(by: >)
         self.mapKey = mapKey
-        self.isSecret = isSecret
+        self.hasClusterKey = hasClusterKey
         sort()
     }
 
@@ -104,7 +104,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     /// Adds a key that opens; it seals once it is used.
     package mutating func install(_ key: Key) throws(KeyRingError) {
-        guard isSecret else { throw .noKey }
+        guard hasClusterKey else { throw .noKey }
         let fingerprint = key.fingerprint
         guard !isRemoved(fingerprint) else { throw .retired(fingerprint) }
         guard !entries.contains(where: { $0.fingerprint == fingerprint }) else { return }
@@ -115,7 +115,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     /// Lets a key of the ring seal.
     package mutating func use(_ fingerprint: KeyFingerprint) throws(KeyRingError) {
-        guard isSecret else { throw .noKey }
+        guard hasClusterKey else { throw .noKey }
         guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
             throw .unknown("\(fingerprint)")
         }
@@ -129,7 +129,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
     package mutating func remove(
         _ fingerprint: KeyFingerprint, graceSeconds: UInt64, now: UInt64
     ) throws(KeyRingError) {
-        guard isSecret else { throw .noKey }
+        guard hasClusterKey else { throw .noKey }
         guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
             throw .unknown("\(fingerprint)")
         }
@@ -167,7 +167,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     /// `merge`, and why nothing changed.
     mutating func learn(_ other: KeyRing, at now: UInt64, graceSeconds: UInt64) -> Lesson {
-        guard isSecret, other.isSecret else { return .known }
+        guard hasClusterKey, other.hasClusterKey else { return .known }
         let before = self
         // Who has changed keys more often belongs to the older cluster: its map key stays.
         let theirs = other.highestGeneration
@@ -244,7 +244,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 extension KeyRing: Equatable {
     /// Graces count: two members that agree may differ in them.
     package static func == (left: KeyRing, right: KeyRing) -> Bool {
-        left.agrees(with: right) && left.isSecret == right.isSecret
+        left.agrees(with: right) && left.hasClusterKey == right.hasClusterKey
             && left.entries.elementsEqual(right.entries) {
                 $0.fingerprint == $1.fingerprint && $0.generation == $1.generation && $0.retiredUntil == $1.retiredUntil
             }

@@ -3,7 +3,7 @@ internal import ClusterModel
 // How an operator's order goes through the cluster, and what is looked at while none does.
 extension KeyRotation {
     mutating func timer(_ peers: [Peer], _ moment: Moment) {
-        guard ring.isSecret else { return }
+        guard ring.hasClusterKey else { return }
         var fresh = ring
         if fresh.expire(at: moment.unixSeconds) { adopt(fresh, .graceOver) }
         proceed(peers, moment)
@@ -35,7 +35,7 @@ extension KeyRotation {
     // MARK: Orders
 
     mutating func begin(_ order: KeyOrder<Key>, _ token: UInt64, _ moment: Moment) {
-        guard ring.isSecret else { return effects.append(.finish(token: token, .ring(.noKey))) }
+        guard ring.hasClusterKey else { return effects.append(.finish(token: token, .ring(.noKey))) }
         guard command == nil else { return effects.append(.finish(token: token, .busy)) }
         let deadline = moment.now + settings.agreementLimit
         var command = Command(token: token, step: .install, rotation: nil, deadline: deadline)

@@ -160,7 +160,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         case .notKept: giveUp()
         }
         // A node that has no secret key has nothing to tell.
-        if ring.isSecret {
+        if ring.hasClusterKey {
             let next = command == nil ? sweepAt : min(sweepAt, moment.now + settings.pollInterval)
             effects.append(.wake(at: next))
         }
@@ -201,7 +201,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     func isAsked(_ peer: PeerID) -> Bool { exchanges.values.contains { $0.peer == peer } }
 
     mutating func exchange(with peer: PeerID, at address: PeerAddress, triesLeft: Int = 0) {
-        guard ring.isSecret, !isAsked(peer) else { return }
+        guard ring.hasClusterKey, !isAsked(peer) else { return }
         numbers += 1
         exchanges[numbers] = Exchange(peer: peer, address: address, triesLeft: triesLeft)
         effects.append(.exchange(number: numbers, with: peer, at: address, ring))

@@ -101,7 +101,7 @@ extension KeyRing where Key == ClusterKey {
     /// A key of the file that the kept ring has never met was put there by an operator: the first of them seals from now
     /// on. A key that was retired while the node ran stays retired, though the file may still hold it.
     package static func atStart(keyFile ring: ClusterKeyRing, kept path: String, now: UInt64) throws -> ClusterKeyRing {
-        guard ring.isSecret, SecretFile.exists(path) else { return ring }
+        guard ring.hasClusterKey, SecretFile.exists(path) else { return ring }
         var kept: ClusterKeyRing
         do {
             kept = try ClusterKeyRing(decoding: try SecretFile.read(path, bytesMax: encodedBytesMax))
@@ -122,7 +122,7 @@ extension KeyRing where Key == ClusterKey {
 
     /// Keeps the ring at `path`, mode 0600, whole or not at all; the ring of a node without a key is not kept.
     package func keep(at path: String) throws {
-        guard isSecret else { return }
+        guard hasClusterKey else { return }
         try SecretFile.write(encoded(), to: path)
     }
 }

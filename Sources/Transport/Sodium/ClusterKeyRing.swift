@@ -22,7 +22,7 @@ extension KeyRing where Key == ClusterKey {
     package static func withoutKey() throws -> ClusterKeyRing {
         let key = try ClusterKey.publicDefault()
         return ClusterKeyRing(
-            entries: [Entry(key: key, generation: 1)], mapKey: mapKey(from: key), isSecret: false)
+            entries: [Entry(key: key, generation: 1)], mapKey: mapKey(from: key), hasClusterKey: false)
     }
 
     private static func mapKey(from first: ClusterKey) -> [UInt8] {

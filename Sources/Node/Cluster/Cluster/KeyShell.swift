@@ -94,7 +94,7 @@ package actor KeyShell {
 
     private func keepTime() async {
         // A node without a key has nothing to tell.
-        while !Task.isCancelled, rotation.ring.isSecret {
+        while !Task.isCancelled, rotation.ring.hasClusterKey {
             handle(.timer(await peers()))
             let duration = wakeAt - moment.now
             guard duration > .zero else { continue }

@@ -203,13 +203,13 @@ extension ImageShare {
             case .wantLogin(let host):
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many questions for logins") }
-                let login = givesLogins ? try await source.credentials.login(forHost: host) : nil
+                let login = hasClusterKey ? try await source.credentials.login(forHost: host) : nil
                 let answer = login.map { ShareMessage.Login(username: $0.username, secret: $0.secret) }
                 try await stream.send(ShareMessage.login(answer).proto)
             case .wantToken(let request):
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many requests for tokens") }
-                let token = givesLogins ? try await source.credentials.token(for: request) : nil
+                let token = hasClusterKey ? try await source.credentials.token(for: request) : nil
                 try await stream.send(ShareMessage.token(token).proto)
             case .end: return
             case .refused(let why): throw ShareError.refused(why)

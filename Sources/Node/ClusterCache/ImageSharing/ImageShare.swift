@@ -37,14 +37,14 @@ package final class ImageShare: ImageSharing {
     /// Whether members hear logins of this node's clients: only those that have proved a cluster key.
     ///
     /// Without them they get what the registry gives to everybody, and the rest comes here from the registry.
-    let givesLogins: Bool
+    let hasClusterKey: Bool
     let logger: Logger
     /// Blobs that are on their way: who leads a flight here takes it out, or puts a new one in its place.
     let flights = Mutex<[Digest: InFlightBlob]>([:])
 
     package init(
         content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, dialer: any PeerDialer,
-        counters: RuntimeCounters, standing: PeerReputation, givesLogins: Bool, logger: Logger
+        counters: RuntimeCounters, standing: PeerReputation, hasClusterKey: Bool, logger: Logger
     ) {
         self.content = content
         self.registry = registry
@@ -52,7 +52,7 @@ package final class ImageShare: ImageSharing {
         self.dialer = dialer
         self.counters = counters
         self.standing = standing
-        self.givesLogins = givesLogins
+        self.hasClusterKey = hasClusterKey
         self.logger = logger
     }
 
@@ -95,14 +95,14 @@ package final class ImageShare: ImageSharing {
 
     package func peersResolution(of reference: Reference, to logins: Set<CredentialsHash>) async -> RecentResolution? {
         for member in dialer.livePeers {
-            guard let stream = try? await dialer.open(.image, to: member.id) else { continue }
-            defer { stream.reset() }
             // Who hears a mark can try passwords on it.
             let question = ShareMessage.askResolution(
-                reference.description, logins: givesLogins ? logins.map(\.digest).sorted() : [])
-            guard (try? await stream.send(question.encoded)) != nil,
-                case .resolution(let descriptor, let age)? = try? await next(on: stream, within: Self.holderLimit)
-            else { continue }
+                reference.description, logins: hasClusterKey ? logins.map(\.digest).sorted() : [])
+            let answer = try? await dialer.withStream(.image, to: member.id) { stream in
+                try await stream.send(question.proto)
+                return try await next(on: stream, within: Self.holderLimit)
+            }
+            guard case .resolution(let descriptor, let age) = answer else { continue }
             return RecentResolution(
                 descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
         }

@@ -99,7 +99,7 @@ struct Export: Sendable {
         let isPush = request.exporter.destination(request.attributes) == .registry
         // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
-            try node.givesSecrets && (isPush || request.session != nil)
+            try node.hasClusterKey && (isPush || request.session != nil)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
         let holders: [PeerID] =

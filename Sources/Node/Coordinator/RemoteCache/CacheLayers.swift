@@ -25,7 +25,7 @@ struct CacheLayers: Sendable {
         _ layers: [(layer: LayerDescriptor, holders: [PeerID])], progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
         let coordinator = node.dialer.selfID
-        let isShared = node.givesSecrets && !isCoordinatorOnly
+        let isShared = node.hasClusterKey && !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
         let shares = HolderShares.shares(
             of: layers.map { layer, holders in

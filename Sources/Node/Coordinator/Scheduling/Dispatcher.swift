@@ -87,7 +87,7 @@ struct Dispatcher: Sendable {
     let executor: Executor
     let dialer: any PeerDialer
     /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
-    let keepsSecrets: Bool
+    let hasClusterKey: Bool
     let logger: Logger
     let gate = AdmissionControl()
 
@@ -102,7 +102,7 @@ struct Dispatcher: Sendable {
     }
 
     private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
-        let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
+        let hasSecrets = hasClusterKey ? false : await usesSecrets(work)
         let choices: [PlacementConstraints]
         do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
         var outcome = Outcome.unplaceable(nil)

@@ -11,7 +11,7 @@ package struct SessionServer: Sendable {
     /// gone.
     let session: @Sendable (_ asker: String) async -> (any StepSession)?
     /// Whether members hear secrets and logins and talk to agents: only those that have proved a cluster key.
-    let givesSecrets: Bool
+    let hasClusterKey: Bool
 
     /// Answers one question, or carries an agent's connection or an output until it ends.
     package func serve(_ stream: any PeerStream) async throws {
@@ -24,14 +24,14 @@ package struct SessionServer: Sendable {
         }
         switch request.ask {
         // What needs them stays at home then. A step of another node that this client only waits for gets nothing from it.
-        case .secret where !givesSecrets, .credentialsHost where !givesSecrets, .hasSshAgent_p where !givesSecrets,
-            .registryToken where !givesSecrets:
+        case .secret where !hasClusterKey, .credentialsHost where !hasClusterKey, .hasSshAgent_p where !hasClusterKey,
+            .registryToken where !hasClusterKey:
             try await stream.send(Peerbuild_Peer_V1_SessionReply())
             return await stream.finish()
-        case .sshAgent where !givesSecrets:
+        case .sshAgent where !hasClusterKey:
             throw PeerCallError.malformed("an SSH agent, without a cluster key")
         // Nor may anybody who finds the port write to a client's disk.
-        case .fileOutput where !givesSecrets, .directoryOutput where !givesSecrets:
+        case .fileOutput where !hasClusterKey, .directoryOutput where !hasClusterKey:
             throw PeerCallError.malformed("a result for a client, without a cluster key")
         default: break
         }

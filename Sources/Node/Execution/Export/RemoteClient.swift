@@ -71,7 +71,7 @@ final class RemoteClient: ClientSession {
         _ ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask, _ metadata: [String: String],
         _ body: @escaping @Sendable (RemoteOutput) async throws -> Void
     ) async throws {
-        try await dialer.withStream(.session, to: home) { stream in
+        try await dialer.withStream(.session, to: coordinator) { stream in
             try await stream.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
                     $0.build = id

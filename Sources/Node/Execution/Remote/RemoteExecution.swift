@@ -4,6 +4,7 @@ package import ClusterModel
 internal import Foundation
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization

@@ -54,23 +54,11 @@ final class RemoteSession: StepSession {
     private func ask(
         _ fill: (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
-        let (dialer, coordinator, asker) = (dialer, coordinator, asker)
-        let reply = try await withTimeLimit(
-            Self.answerLimit, orThrow: PeerCallError.timedOut(service: PeerService.session.rawValue, coordinator)
-        ) {
-            let stream = try await dialer.open(.session, to: coordinator)
-            return try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                var request = Peerbuild_Peer_V1_SessionRequest()
-                request.build = asker
-                fill(&request)
-                try await stream.send(request)
-                await stream.finish()
-                return try await stream.receive(Peerbuild_Peer_V1_SessionReply.self)
-            } onCancel: {
-                stream.reset()
-            }
-        }
+        var request = Peerbuild_Peer_V1_SessionRequest()
+        request.build = asker
+        fill(&request)
+        let reply: Peerbuild_Peer_V1_SessionReply = try await dialer.call(
+            .session, at: coordinator, request, timeout: Self.answerLimit)
         guard reply.error.isEmpty else { throw VertexFailure(reply.error) }
         return reply
     }
