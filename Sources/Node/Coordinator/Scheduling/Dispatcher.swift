@@ -86,7 +86,7 @@ struct Dispatcher: Sendable {
     let times: StepTimes
     let executor: Executor
     let dialer: any PeerDialer
-    /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
+    /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
     let hasClusterKey: Bool
     let logger: Logger
     let gate = AdmissionControl()
