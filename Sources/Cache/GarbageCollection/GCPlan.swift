@@ -110,3 +110,117 @@ package struct GCPlan: Sendable {
         return records[one].id < records[other].id
     }
 }
+
+/// What was made from what, by position in a list of records.
+struct UsageFamily {
+    private var parents: [[Int]]
+    /// How many generations are below; parents may form a circle, as equal layers are one.
+    private(set) var depth: [Int]
+    /// Of the record or of anything that was made from it, whichever is later.
+    private(set) var lastUsed: [Int64]
+
+    init(_ records: [CacheUsage]) {
+        let places = Dictionary(records.enumerated().map { ($1.id, $0) }) { first, _ in first }
+        parents = records.map { $0.parents.compactMap { places[$0] } }
+        depth = Array(repeating: -1, count: records.count)
+        lastUsed = []
+        for index in records.indices { measure(index) }
+        lastUsed = reachingParents(records.map { $0.lastUsed ?? $0.created })
+    }
+
+    /// These times, or those of what was made from each record if they are later.
+    func reachingParents(_ times: [Int64]) -> [Int64] {
+        var times = times
+        for index in times.indices.sorted(by: { depth[$0] > depth[$1] }) {
+            for parent in parents[index] { times[parent] = max(times[parent], times[index]) }
+        }
+        return times
+    }
+
+    private mutating func measure(_ start: Int) {
+        // Without recursion: a chain may be as long as the list.
+        var path = [start]
+        while let last = path.last {
+            guard depth[last] < 0 else {
+                path.removeLast()
+                continue
+            }
+            let unknown = parents[last].filter { depth[$0] < 0 && !path.contains($0) }
+            if unknown.isEmpty {
+                depth[last] = (parents[last].map { depth[$0] }.max() ?? -1) + 1
+                path.removeLast()
+            } else {
+                path += unknown
+            }
+        }
+    }
+
+    /// These records, what they were made from, and so on.
+    func withAncestors(of indices: [Int]) -> Set<Int> {
+        var found = Set(indices)
+        var rest = indices
+        while let next = rest.popLast() {
+            for parent in parents[next] where found.insert(parent).inserted { rest.append(parent) }
+        }
+        return found
+    }
+}
+
+/// Finds what has to go from a disk, and counts on another node's copy only if that node has promised to keep it.
+///
+/// Two nodes would remove the last two copies of a result otherwise, each because the other one has it.
+package struct EvictionPlanner: Sendable {
+    package enum Step: Sendable {
+        /// `answered` has to say which of these other nodes promise to keep for now.
+        case ask([CacheUsage])
+        case found(GCPlan, hasRoom: Bool)
+    }
+
+    /// Then what nobody has promised counts as the only copy: a full disk does not wait for more answers.
+    private static let questionsMax = 4
+
+    private var report: DiskUsageReport
+    private let limits: DiskLimits
+    private let room: Int64
+    private let isUrgent: Bool
+    /// Nanoseconds since 1970.
+    private let now: Int64
+    private var promised: Set<String> = []
+    private var questions = 0
+
+    /// Begins a search for what `GCPlan.follow` makes of the limits.
+    package init(_ report: DiskUsageReport, _ limits: DiskLimits, for room: Int64, isUrgent: Bool, now: Int64) {
+        self.report = report
+        self.limits = limits
+        self.room = room
+        self.isUrgent = isUrgent
+        self.now = now
+    }
+
+    /// What comes next.
+    ///
+    /// - Throws: when a filter of a policy cannot be read.
+    package mutating func next() throws(UsageFilterError) -> Step {
+        while true {
+            var plan = GCPlan(report, now: now)
+            let hasRoom = try plan.follow(limits, on: report.diskBytes, for: room, isUrgent: isUrgent)
+            let doubtful = plan.removals.filter { $0.isElsewhere && !promised.contains($0.id) }
+            guard !doubtful.isEmpty else { return .found(plan, hasRoom: hasRoom) }
+            questions += 1
+            if questions <= Self.questionsMax { return .ask(doubtful) }
+            forget { [promised] in !promised.contains($0.id) }
+        }
+    }
+
+    /// Takes the names of those things in `asked` that another node keeps.
+    package mutating func answered(_ asked: [CacheUsage], promised kept: Set<String>) {
+        promised.formUnion(kept)
+        let denied = Set(asked.map(\.id)).subtracting(kept)
+        forget { denied.contains($0.id) }
+    }
+
+    /// Counts these things as only copies from now on.
+    private mutating func forget(where isDenied: (CacheUsage) -> Bool) {
+        for index in report.records.indices where isDenied(report.records[index]) { report.records[index].keepers = [] }
+    }
+}

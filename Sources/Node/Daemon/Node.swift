@@ -179,7 +179,11 @@ package final class Node: Sendable {
         // Beside the rest: builds need not wait for it, and what stops the node ends it first.
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
-        jobs.start { [weak self] in await self?.keepCopies() }
+        if settings.disk.copiesMin > 1 {
+            jobs.start { [replicator = minimumCopies, counters = executing.counters, logger] in
+                await replicator.run(counters: counters, logger: logger)
+            }
+        }
         jobs.start { [executing] in await executing.executor.capabilities.watchNetwork() }
         jobs.start { [live] in await live.run() }
         let scrubber = Scrubber(

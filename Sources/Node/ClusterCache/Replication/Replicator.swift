@@ -4,6 +4,8 @@ package import Cluster
 package import ClusterModel
 internal import GarbageCollection
 internal import Gossip
+internal import Interfaces
+package import Logging
 internal import OCI
 internal import Snapshots
 internal import SwiftProtobuf
@@ -30,6 +32,10 @@ package actor Replicator {
     private static let resultsAtOnce = 256
     /// Streams to one node: a small result waits for round trips and disks most of its time.
     private static let lanes = 4
+    /// Time between checks for results that lack replicas, and so the time for which a new result has none.
+    private static let checkInterval = Duration.seconds(5)
+    /// Checks between passes while there are no new results and the members are unchanged: ten minutes.
+    private static let checksPerIdlePass = 120
 
     private let copies: Int
     private let costMin: Double
@@ -58,6 +64,24 @@ package actor Replicator {
 
     /// The nodes whose copies count: those that are up and not draining.
     package nonisolated var takers: [PeerID] { dialer.livePeers.filter { !$0.load.isDraining }.map(\.id) }
+
+    /// Maintains `--min-copies` until the task is cancelled.
+    package func run(counters: RuntimeCounters, logger: Logger) async {
+        var last: (executed: UInt64, takers: [PeerID])?
+        var (checks, hasWarned) = (0, false)
+        while (try? await Task.sleep(for: Self.checkInterval)) != nil {
+            let now = (executed: counters.current.verticesExecuted, takers: takers)
+            checks = last.map { $0 == now } == true ? checks + 1 : 0
+            last = now
+            // Two passes follow a change, because a result is counted shortly before its record is stored.
+            guard checks == 1 || checks.isMultiple(of: Self.checksPerIdlePass) else { continue }
+            await pass()
+            if tally.left > 0, !hasWarned, let obstacle = tally.obstacle {
+                logger.warning("--min-copies is \(copies + 1), and \(tally.left) results have fewer: \(obstacle)")
+            }
+            hasWarned = tally.left > 0
+        }
+    }
 
     /// Offers each result that lacks copies; ends early when the task is cancelled.
     ///

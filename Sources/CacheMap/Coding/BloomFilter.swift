@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// A Bloom filter over hashes; `bits` has 8 places a byte, lowest first.
 struct BloomFilter: Hashable, Sendable {
     static let functionsMax = 24
@@ -48,5 +50,24 @@ struct BloomFilter: Hashable, Sendable {
         let root = Logarithms.exponential(-Logarithms.natural(Double(rate.oneIn)) / k)
         let bits = -k * Double(keys) / Logarithms.natural(1 - root)
         return Int((bits * 1.01 / 8).rounded(.up))
+    }
+}
+
+/// The bit places of one hash: independent draws from a mixed sequence.
+///
+/// Two plain hashes combined (Kirsch,
+/// Mitzenmacher 2006) would add to the rate of false hits in filters as small as a page.
+struct BloomProbe {
+    private var state: UInt64
+    private let bits: UInt64
+
+    init(hash: UInt64, bits: Int) {
+        state = hash
+        self.bits = UInt64(bits)
+    }
+
+    mutating func next() -> Int {
+        state &+= 0x9E37_79B9_7F4A_7C15
+        return Int(SplitMix64.mix(state).multipliedFullWidth(by: bits).high)
     }
 }
