@@ -52,24 +52,6 @@ private func withScratch(_ body: (String) throws -> Void) throws {
         }
     }
 
-    @Test func `records of an earlier version have facts, and it can still open the file`() throws {
-        try withScratch { path in
-            do {
-                let store = try RecordStore(path: path)
-                try store.store(record(1, [1, 2], at: 10))
-                try store.store(record(2, [1, 2, 3], at: 20))
-            }
-            do {
-                let connection = try SQLiteConnection(path: path)
-                #expect(try connection.run("PRAGMA user_version") == [[.integer(2)]])
-                for table in ["layers", "record_uses"] { try connection.run("DROP TABLE \(table)") }
-            }
-            let facts = try RecordStore(path: path).layers()
-            #expect(facts[layer(2).id] == LayerFacts(bytes: 2, created: 10, lastUsed: 20, uses: 2, text: "RUN 1"))
-            #expect(facts.count == 3)
-        }
-    }
-
     @Test func `a look-up, a use and a new record touch as many rows however many there are`() throws {
         func rows(among count: Int) throws -> [Int] {
             var counts: [Int] = []

@@ -16,8 +16,6 @@ package struct CacheMapDigest: Sendable {
         package var fixedRate: FalseHitRate?
 
         package init() {}
-
-        package static let pageBytesMin = 200
     }
 
     struct Entry: Sendable {

@@ -1,4 +1,6 @@
 package import ClusterModel
+internal import GoFormats
+internal import Interfaces
 package import OCI
 
 /// What is exported: one tree a platform, with what the frontend said about it.
@@ -51,20 +53,21 @@ package struct ExportInput: Sendable {
         self.isMultiPlatform = isMultiPlatform || items.count > 1
     }
 
+    var chains: [LayerChain] { items.map(\.chain) }
+
     /// A Boolean attribute in the forms that Go's `strconv.ParseBool` reads; empty is true, as in `push=`.
     package func flag(_ name: String, default fallback: Bool) throws(ExportError) -> Bool {
         guard let text = attributes[name] else { return fallback }
-        switch text {
-        case "", "1", "t", "T", "true", "TRUE", "True": return true
-        case "0", "f", "F", "false", "FALSE", "False": return false
-        default: throw .attribute(name, text, "use true or false")
+        guard let flag = text.isEmpty ? true : GoBool.parse(text) else {
+            throw .attribute(name, text, "use true or false")
         }
+        return flag
     }
 
     /// Whether the image has an index: for several platforms, and to tie statements to it.
     ///
     /// Statements that belong only in stored images (`inline-only`) make none for a file, unless `attestation-inline` says so.
-    func hasIndex(_ kind: ImageExporter.Kind) throws(ExportError) -> Bool {
+    func hasIndex(_ kind: ExporterType) throws(ExportError) -> Bool {
         if isMultiPlatform { return true }
         let countsAll = try flag("attestation-inline", default: kind == .image)
         return items.contains { $0.statements.contains { countsAll || !$0.isInlineOnly } }

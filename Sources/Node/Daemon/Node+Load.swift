@@ -5,6 +5,7 @@ internal import Coordinator
 internal import Execution
 internal import Gossip
 internal import OCI
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import Worker

@@ -11,6 +11,7 @@ internal import History
 internal import Interfaces
 internal import Logging
 internal import OCI
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
@@ -35,7 +36,7 @@ struct PeerServer: Sendable {
     let taker: ReplicaReceiver
     let executing: ExecutionParts
     let execution: ExecutionService
-    let exports: ImagePushService
+    let exports: PeerExportService
     let sessions: SessionServer
     let contents: ContentDigests
     let copies: ContextCopies
@@ -63,7 +64,7 @@ struct PeerServer: Sendable {
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = coordinator.solver] asker in await solver.session(of: asker) })
-        (exports, sessions, contents) = (coordinator.exports, coordinator.sessions, coordinator.contents)
+        (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
         (copies, times) = (coordinator.copies, coordinator.times)
         self.history = history
         scope = BuildScope(build: "", spans: spans)
@@ -169,7 +170,6 @@ struct PeerServer: Sendable {
             $0.draining = cluster.isDraining
             $0.missingBytes = missing.totalBytes
             $0.holdsPrimary = holdsPrimary
-            $0.speed = 1
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
         var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))

@@ -6,6 +6,7 @@ internal import Gossip
 internal import Interfaces
 package import Logging
 internal import OCI
+internal import Scheduler
 package import Snapshots
 internal import Solver
 internal import Synchronization

@@ -3,6 +3,7 @@ internal import Cluster
 internal import ClusterModel
 internal import Interfaces
 internal import Logging
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Tasks

@@ -10,6 +10,7 @@ internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import Telemetry
 package import Worker

@@ -4,6 +4,7 @@ package import ClusterModel
 package import Interfaces
 package import LLB
 internal import OCI
+package import Scheduler
 package import Solver
 internal import Synchronization
 
