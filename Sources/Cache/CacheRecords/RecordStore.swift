@@ -13,18 +13,6 @@ internal import Synchronization
 ///
 /// Safe from any thread: one connection behind a lock; calls take well below a millisecond, writes one disk sync.
 package final class RecordStore: Sendable {
-    /// Count and size of all records.
-    package struct Totals: Hashable, Sendable {
-        package var records: Int
-        /// Bytes of all layers that records name, each layer once.
-        package var bytes: Int64
-
-        package init(records: Int, bytes: Int64) {
-            self.records = records
-            self.bytes = bytes
-        }
-    }
-
     /// Times of use that wait in memory before they are written on their own.
     package static let pendingTouchesMax = 256
     private static let schemaVersion = 2
@@ -55,12 +43,12 @@ package final class RecordStore: Sendable {
 
     private static func prepare(_ connection: SQLiteConnection) throws(RecordStoreError) {
         try connection.run("PRAGMA busy_timeout=5000")
-        let found = try connection.run("PRAGMA user_version")
-        guard case .integer(let version)? = found.first?.first, version <= schemaVersion else {
-            guard case .integer(let version)? = found.first?.first else {
-                throw .corrupt(path: connection.path, text: "no schema version")
-            }
+        let version = try connection.run("PRAGMA user_version").first?.first?.integer ?? -1
+        guard version <= schemaVersion else {
             throw .newer(path: connection.path, found: Int(version), known: schemaVersion)
+        }
+        guard version == 0 || version == schemaVersion else {
+            throw .corrupt(path: connection.path, text: "unknown schema version \(version)")
         }
         try connection.run("PRAGMA journal_mode=WAL")
         try connection.run("PRAGMA synchronous=FULL")
@@ -69,13 +57,11 @@ package final class RecordStore: Sendable {
         guard health == [[.text("ok")]] else {
             throw .corrupt(path: connection.path, text: "\(health)")
         }
-        if version < schemaVersion {
-            try connection.transaction { () throws(RecordStoreError) in
-                for statement in (version == 0 ? schema : []) + invalidationSchema { try connection.run(statement) }
-                try connection.run("PRAGMA user_version=\(schemaVersion)")
-            }
+        guard version == 0 else { return }
+        try connection.transaction { () throws(RecordStoreError) in
+            for statement in schema { try connection.run(statement) }
+            try connection.run("PRAGMA user_version=\(schemaVersion)")
         }
-        try prepareLayers(connection)
     }
 
     private static let schema = [
@@ -83,14 +69,14 @@ package final class RecordStore: Sendable {
         CREATE TABLE records (
             key BLOB PRIMARY KEY CHECK (length(key) = 32), canonical BLOB NOT NULL CHECK (length(canonical) = 32),
             outputs TEXT NOT NULL, created INTEGER NOT NULL, last_used INTEGER NOT NULL, cost REAL NOT NULL,
-            description TEXT NOT NULL
+            description TEXT NOT NULL, lineage BLOB
         ) WITHOUT ROWID
         """,
         "CREATE INDEX records_by_use ON records (last_used)",
         """
         CREATE TABLE aliases (
             alias BLOB PRIMARY KEY CHECK (length(alias) = 32),
-            key BLOB NOT NULL REFERENCES records (key) ON DELETE CASCADE
+            key BLOB NOT NULL REFERENCES records (key) ON DELETE CASCADE, reads BLOB
         ) WITHOUT ROWID
         """,
         "CREATE INDEX aliases_by_key ON aliases (key)",
@@ -101,6 +87,24 @@ package final class RecordStore: Sendable {
         ) WITHOUT ROWID
         """,
         "CREATE INDEX record_layers_by_key ON record_layers (key)",
+        """
+        CREATE TABLE layers (
+            layer BLOB PRIMARY KEY CHECK (length(layer) = 32), bytes INTEGER NOT NULL, created INTEGER NOT NULL,
+            last_used INTEGER NOT NULL, uses INTEGER NOT NULL, kind TEXT NOT NULL, description TEXT NOT NULL, parent BLOB
+        ) WITHOUT ROWID
+        """,
+        """
+        CREATE TABLE record_uses (
+            key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, uses INTEGER NOT NULL
+        ) WITHOUT ROWID
+        """,
+        """
+        CREATE TABLE invalidations (
+            key BLOB PRIMARY KEY CHECK (length(key) = 32), generation INTEGER NOT NULL, holder INTEGER
+        ) WITHOUT ROWID
+        """,
+        "CREATE TABLE invalidation_horizon (generation INTEGER NOT NULL)",
+        "INSERT INTO invalidation_horizon VALUES (0)",
     ]
 
     // MARK: Changes
@@ -133,7 +137,7 @@ package final class RecordStore: Sendable {
             let (touches, layerUses) = (state.touches, state.layerUses)
             try connection.transaction { () throws(RecordStoreError) in
                 try Self.write(touches, to: connection)
-                try Self.write(layerUses, to: connection)
+                for (layer, use) in layerUses { try Self.write(layer, use.facts, uses: use.count, to: connection) }
                 try body(connection)
             }
             state.touches = [:]
@@ -182,25 +186,6 @@ package final class RecordStore: Sendable {
         alias: CacheKey, _ reads: Lineage, to key: CacheKey, _ connection: SQLiteConnection
     ) throws(RecordStoreError) {
         try connection.run("INSERT OR REPLACE INTO aliases VALUES (?, ?, ?)", [alias.value, key.value, .init(reads)])
-    }
-
-    /// Deletes the record of `key` and its aliases; false when there is none.
-    ///
-    /// An alias alone is removed as such.
-    @discardableResult
-    package func delete(_ key: CacheKey) throws(RecordStoreError) -> Bool {
-        try state.withLock { (state) throws(RecordStoreError) -> Bool in
-            state.touches[key] = nil
-            let connection = state.connection
-            var deleted = 0
-            try connection.transaction { () throws(RecordStoreError) in
-                try connection.run("DELETE FROM records WHERE key = ?", [key.value])
-                deleted = connection.changes
-                try connection.run("DELETE FROM aliases WHERE alias = ?", [key.value])
-                deleted += connection.changes
-            }
-            return deleted > 0
-        }
     }
 
     /// Notes that the record of `key` was used at `time` (Unix seconds).
@@ -266,18 +251,6 @@ package final class RecordStore: Sendable {
         return cost
     }
 
-    /// Whether `key` or an alias of that name has a record.
-    package func contains(_ key: CacheKey) throws(RecordStoreError) -> Bool {
-        try !rows(
-            "SELECT 1 FROM records WHERE key = ?1 UNION ALL SELECT 1 FROM aliases WHERE alias = ?1 LIMIT 1", [key.value]
-        ).isEmpty
-    }
-
-    /// All keys under which something is found, aliases too, ascending: what the cache-map digest holds.
-    package func allKeys() throws(RecordStoreError) -> [CacheKey] {
-        try rows("SELECT key FROM records UNION SELECT alias FROM aliases ORDER BY 1").compactMap { $0.first?.cacheKey }
-    }
-
     /// All keys under which something is found, aliases too, with what their results are worth.
     package func mapEntries() throws(RecordStoreError) -> [MapEntry] {
         try rows(
@@ -307,18 +280,6 @@ package final class RecordStore: Sendable {
         }
     }
 
-    /// The records that were used longest ago, at most `count`: what `prune` looks at.
-    package func leastRecentlyUsed(_ count: Int) throws(RecordStoreError) -> [CacheRecord] {
-        try flush()
-        var records: [CacheRecord] = []
-        for row in try rows(
-            "SELECT \(Self.columns), NULL FROM records ORDER BY last_used, key LIMIT ?", [.integer(Int64(count))])
-        {
-            records.append(try decode(row))
-        }
-        return records
-    }
-
     /// Keys of the records that name `layer`, ascending: what is lost when it goes.
     package func keys(using layer: Digest) throws(RecordStoreError) -> [CacheKey] {
         try rows("SELECT key FROM record_layers WHERE layer = ? ORDER BY key", [.blob(layer.bytes)])
@@ -332,18 +293,6 @@ package final class RecordStore: Sendable {
             "SELECT key FROM records WHERE last_used >= ?1 AND created >= ?1 ORDER BY created DESC, key LIMIT ?2",
             [.integer(time), .integer(Int64(count))]
         ).compactMap { $0.first?.cacheKey }
-    }
-
-    package func totals() throws(RecordStoreError) -> Totals {
-        let rows = try rows(
-            """
-            SELECT (SELECT count(*) FROM records),
-                (SELECT coalesce(sum(bytes), 0) FROM (SELECT max(bytes) AS bytes FROM record_layers GROUP BY layer))
-            """)
-        guard case .integer(let count)? = rows.first?.first, case .integer(let bytes)? = rows.first?.last else {
-            return Totals(records: 0, bytes: 0)
-        }
-        return Totals(records: Int(count), bytes: bytes)
     }
 
     func rows(
@@ -383,13 +332,24 @@ package final class RecordStore: Sendable {
     }
 }
 
-extension CacheKey {
-    fileprivate var value: SQLiteConnection.Value { .blob(digest.bytes) }
+extension SQLiteConnection.Value {
+    var integer: Int64? { if case .integer(let number) = self { number } else { nil } }
+    var digest: Digest? { if case .blob(let bytes) = self { Digest(bytes: bytes) } else { nil } }
+    var cacheKey: CacheKey? { digest.map(CacheKey.init) }
+
+    /// An empty lineage is stored as NULL.
+    init(_ lineage: Lineage) { self = lineage.runs.isEmpty ? .null : .blob(lineage.encoded) }
+
+    /// Nil if the value is corrupt.
+    var lineage: Lineage? {
+        switch self {
+        case .null: Lineage()
+        case .blob(let bytes): try? Lineage(decoding: bytes)
+        default: nil
+        }
+    }
 }
 
-extension SQLiteConnection.Value {
-    fileprivate var cacheKey: CacheKey? {
-        guard case .blob(let bytes) = self, let digest = Digest(bytes: bytes) else { return nil }
-        return CacheKey(digest)
-    }
+extension CacheKey {
+    var value: SQLiteConnection.Value { .blob(digest.bytes) }
 }
