@@ -116,7 +116,7 @@ struct DrainTests {
                 #expect(records.map { keeper.records.local($0.key) != nil } == [true, true, false])
                 others.removeAll { $0 === keeper }
                 await keeper.stop(leaving: true)
-                try await TestCluster.wait("it has gone") { giver.takers.count == others.count }
+                try await TestCluster.wait("it has gone") { coordinator.cluster.peersInService.count == others.count }
             }
         }
     }

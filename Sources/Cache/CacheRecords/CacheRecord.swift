@@ -38,6 +38,6 @@ package struct CacheRecord: Hashable, Sendable {
     /// Bytes of the layers that it names, each counted once.
     package var bytes: Int64 {
         var seen: Set<Digest> = []
-        return outputs.compactMap(\.self).flatMap(\.layers).filter { seen.insert($0.id).inserted }.totalBytes
+        return outputs.layers.filter { seen.insert($0.id).inserted }.totalBytes
     }
 }

@@ -156,7 +156,7 @@ package final class RecordStore: Sendable {
                 record.key.value, record.canonicalKey.value, .text(outputs), .integer(record.created),
                 .integer(record.lastUsed), .real(record.cost), .text(record.description), .init(record.lineage),
             ])
-        for layer in record.outputs.compactMap(\.self).flatMap(\.layers) {
+        for layer in record.outputs.layers {
             try connection.run(
                 "INSERT OR IGNORE INTO record_layers VALUES (?, ?, ?)",
                 [.blob(layer.id.bytes), record.key.value, .integer(layer.bytes)])

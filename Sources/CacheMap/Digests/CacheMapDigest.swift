@@ -277,10 +277,9 @@ package struct CacheMapDigest: Sendable {
         for (_, hash) in order.dropFirst(count) where entries[hash]?.isPublished == true { retract(hash) }
         floor = order[max(0, count - 1)].0
     }
-}
 
-// What others are told who ask.
-extension CacheMapDigest {
+    // MARK: Responses
+
     /// All pages as of the last flush.
     package mutating func pages() -> [DigestPage] {
         if let rendered, rendered.sequence == sequence { return rendered.pages }

@@ -79,12 +79,8 @@ package struct DigestPage: Hashable, Sendable {
         case .bloom(let filter): return filter.mayContain(hash)
         case .rice(let values, let range):
             let wanted = Self.place(of: hash, behind: prefix, range: range)
-            var (low, high) = (0, values.count)
-            while low < high {
-                let middle = (low + high) / 2
-                if values[middle] < wanted { low = middle + 1 } else { high = middle }
-            }
-            return low < values.count && values[low] == wanted
+            let index = values.partitioningIndex { $0 >= wanted }
+            return index < values.count && values[index] == wanted
         }
     }
 

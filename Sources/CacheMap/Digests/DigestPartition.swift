@@ -42,13 +42,7 @@ struct DigestPartition: Sendable {
     }
 
     private func place(of short: UInt32) -> Int {
-        let hash = UInt64(short) << 32
-        var (low, high) = (0, parts.count - 1)
-        while low < high {
-            let middle = (low + high + 1) / 2
-            if parts[middle].prefix.bits <= hash { low = middle } else { high = middle - 1 }
-        }
-        return low
+        parts.partitioningIndex { $0.prefix.bits > UInt64(short) << 32 } - 1
     }
 
     private mutating func splitFull(_ all: [UInt32], version: UInt32) {
@@ -99,12 +93,7 @@ struct DigestPartition: Sendable {
 
     /// Index of the first short hash that does not begin below `bits`.
     private static func firstIndex(_ hashes: ArraySlice<UInt32>, atLeast bits: UInt64) -> Int {
-        var (low, high) = (hashes.startIndex, hashes.endIndex)
-        while low < high {
-            let middle = (low + high) / 2
-            if UInt64(hashes[middle]) << 32 < bits { low = middle + 1 } else { high = middle }
-        }
-        return low
+        hashes.partitioningIndex { UInt64($0) << 32 >= bits }
     }
 }
 

@@ -43,12 +43,8 @@ struct PageTable: Sendable {
         let sorted = fresh.sorted { $0.prefix.bits < $1.prefix.bits }
         let kept = pages.filter { old in
             // The last fresh page that begins in or before the old one's part.
-            var (low, high) = (0, sorted.count)
-            while low < high {
-                let middle = (low + high) / 2
-                if sorted[middle].prefix.bits <= old.prefix.last { low = middle + 1 } else { high = middle }
-            }
-            return low == 0 || !sorted[low - 1].prefix.overlaps(old.prefix)
+            let end = sorted.partitioningIndex { $0.prefix.bits > old.prefix.last }
+            return end == 0 || !sorted[end - 1].prefix.overlaps(old.prefix)
         }
         if fresh.isEmpty { return self }
         return PageTable(kept + sorted)

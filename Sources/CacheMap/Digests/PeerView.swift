@@ -101,11 +101,7 @@ struct PeerView: Sendable {
     }
 
     private static func covers(_ prefixes: [DigestPrefix], _ hash: UInt64) -> Bool {
-        var (low, high) = (0, prefixes.count)
-        while low < high {
-            let middle = (low + high) / 2
-            if prefixes[middle].bits <= hash { low = middle + 1 } else { high = middle }
-        }
-        return low > 0 && prefixes[low - 1].contains(hash)
+        let end = prefixes.partitioningIndex { $0.bits > hash }
+        return end > 0 && prefixes[end - 1].contains(hash)
     }
 }

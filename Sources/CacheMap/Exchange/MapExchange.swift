@@ -284,18 +284,9 @@ package struct MapExchange: Sendable {
         armedAt = max(soonest, now)
         effects.append(.wake(at: max(soonest, now)))
     }
-}
 
-/// Differing map roots, since when.
-struct RootDifferences: Sendable {
-    var since: MonotonicInstant?
-    var lastAt: MonotonicInstant?
-    var askedAt: MonotonicInstant?
-    var streamedAt: MonotonicInstant?
-}
+    // MARK: Gossip records and datagrams
 
-// Records of gossip and datagrams.
-extension MapExchange {
     mutating func deliver(_ bytes: [UInt8], from peer: PeerID, at now: MonotonicInstant) {
         do throws(CodecError) {
             switch try DigestMessage(decoding: bytes) {
@@ -348,10 +339,9 @@ extension MapExchange {
         let chosen = (0..<count).map { differing[(start + $0) % differing.count] }
         effects.append(.direct(DigestMessage.summaries(chosen).encoded(), to: peer))
     }
-}
 
-// What is missing is fetched from its owner.
-extension MapExchange {
+    // MARK: Repair
+
     /// Notes that something of the digest of `peer` is missing.
     ///
     /// A little later it may have come by itself.
@@ -537,4 +527,12 @@ extension MapExchange {
                 digests.observe(summary.position, of: summary.owner), summary.owner, target: summary.position, at: now)
         }
     }
+}
+
+/// Differing map roots, since when.
+struct RootDifferences: Sendable {
+    var since: MonotonicInstant?
+    var lastAt: MonotonicInstant?
+    var askedAt: MonotonicInstant?
+    var streamedAt: MonotonicInstant?
 }

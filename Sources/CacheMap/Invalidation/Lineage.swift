@@ -59,14 +59,7 @@ package struct Lineage: Hashable, Sendable {
         }
     }
 
-    private func position(of key: CacheKey) -> Int {
-        var (low, high) = (0, runs.count)
-        while low < high {
-            let middle = (low + high) / 2
-            if runs[middle].key < key { low = middle + 1 } else { high = middle }
-        }
-        return low
-    }
+    private func position(of key: CacheKey) -> Int { runs.partitioningIndex { $0.key >= key } }
 
     /// Whether both name the same run of every step that they have in common.
     package func agrees(with other: Lineage) -> Bool {

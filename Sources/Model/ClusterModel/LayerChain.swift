@@ -83,3 +83,8 @@ package struct LayerChain: Hashable, Sendable, Codable {
     /// The tree with one more layer on top; this one stays as it is.
     package func appending(_ layer: LayerDescriptor) -> LayerChain { LayerChain(layers + [layer]) }
 }
+
+extension [LayerChain?] {
+    /// The layers of all outputs of an operation, in order; a shared layer appears once per output.
+    package var layers: [LayerDescriptor] { compactMap(\.self).flatMap(\.layers) }
+}

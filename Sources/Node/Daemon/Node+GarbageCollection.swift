@@ -104,7 +104,7 @@ extension Node: LocalCache {
     /// Nodes that keep layers of this one longer, as far as their digests tell: whoever has a record has all its layers.
     private func layerKeepers() async throws -> [Digest: [PeerID]] {
         // A draining node may leave, and counts on this node's copy.
-        let staying = Set(peers.cluster.livePeers.filter { !$0.load.isDraining }.map(\.id))
+        let staying = Set(peers.cluster.peersInService)
         guard !staying.isEmpty else { return [:] }
         let keys = try await BlockingThread.run { [stores] in try stores.records.keysByLayer() }
         var rest = Array(Set(keys.values.joined()))[...]

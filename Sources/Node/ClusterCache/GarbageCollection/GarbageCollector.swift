@@ -77,11 +77,10 @@ package actor GarbageCollector {
     let disk: @Sendable () -> (free: Int64, total: Int64)?
     private(set) var account: Account?
     private var gauge = DiskGauge()
-    private var isCollecting = false
+    /// Fulfilled when the running collection ends; nil while none is running.
+    private var collection: Promise<Void>?
     /// The most that anybody asked for since the last collection began.
     private var wanted = Wish()
-    private var waiting: [UInt64: CheckedContinuation<Void, Never>] = [:]
-    private var lastTicket: UInt64 = 0
     private var warned: Int64?
     /// The size of each cache mount when no step last used it.
     private var idleMountBytes: [String: Int64] = [:]
@@ -187,29 +186,14 @@ package actor GarbageCollector {
         await collectionEnd()
     }
 
-    private func collectionEnd() async {
-        guard isCollecting else { return }
-        lastTicket += 1
-        let ticket = lastTicket
-        await withTaskCancellationHandler {
-            await withCheckedContinuation { continuation in
-                // A cancellation from here on finds the entry.
-                guard !Task.isCancelled else { return continuation.resume() }
-                waiting[ticket] = continuation
-            }
-        } onCancel: {
-            Task { await self.dismiss(ticket) }
-        }
-    }
-
-    private func dismiss(_ ticket: UInt64) { waiting.removeValue(forKey: ticket)?.resume() }
+    private func collectionEnd() async { _ = try? await collection?.value }
 
     // MARK: Collection
 
     /// Starts a collection unless one is under way.
     private func begin() {
-        guard !isCollecting, let account else { return }
-        isCollecting = true
+        guard collection == nil, let account else { return }
+        collection = Promise()
         jobs.start { await self.collect(account) }
     }
 
@@ -224,12 +208,9 @@ package actor GarbageCollector {
         }
         gauge.collected(since: began, at: Self.now, hasRoom: hasRoom)
         meters.note { $0.collections.add(.nanoseconds(Self.now - began)) }
-        isCollecting = false
         // Who asked for room meanwhile looks again whether it is there.
         wanted = Wish()
-        let resumed = waiting.sorted { $0.key < $1.key }
-        waiting = [:]
-        for (_, continuation) in resumed { continuation.resume() }
+        collection.take()?.fulfil(())
     }
 
     private func makeRoom(_ wish: Wish, _ account: Account) async throws -> Bool {
@@ -322,10 +303,9 @@ package actor GarbageCollector {
     private static let origin = ContinuousClock.now
     /// Nanoseconds of a clock that never goes back.
     private static var now: Int64 { (ContinuousClock.now - origin).nanoseconds }
-}
 
-/// Work that finds the disk full.
-extension GarbageCollector {
+    // MARK: Retry after a full disk
+
     /// The last attempt begins when everything has gone that nobody uses.
     private static let attemptsMax = 3
     /// With less free space than this an error is one of the disk, whatever it says.
@@ -368,10 +348,9 @@ extension GarbageCollector {
         default: false
         }
     }
-}
 
-/// What clients ask of a node's disk.
-extension GarbageCollector {
+    // MARK: Disk usage and prune
+
     /// Tells what matches a request, or removes it and tells what has gone.
     ///
     /// - Throws: when a filter cannot be read, before anything goes, and what `tell` throws: then the rest stays.

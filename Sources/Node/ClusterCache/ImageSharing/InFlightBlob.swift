@@ -1,5 +1,7 @@
 internal import ContentStore
+internal import Interfaces
 internal import Synchronization
+internal import Tasks
 
 /// A blob that is on its way to this node: others follow it while it arrives.
 final class InFlightBlob: Sendable {
@@ -7,8 +9,8 @@ final class InFlightBlob: Sendable {
         var phase = Phase.owner
         var written: Int64 = 0
         var outcome: Bool?
-        var tickets: UInt64 = 0
-        var waiting: [UInt64: CheckedContinuation<Void, Never>] = [:]
+        /// Fulfilled at the next change; nil while nobody waits for one.
+        var changed: Promise<Void>?
     }
 
     /// What it is doing.
@@ -58,32 +60,20 @@ final class InFlightBlob: Sendable {
     func end(_ isThere: Bool) { wake { $0.outcome = isThere } }
 
     private func wake(_ change: (inout State) -> Void) {
-        let waiting = state.withLock { state in
+        state.withLock { state in
             change(&state)
-            defer { state.waiting = [:] }
-            return state.waiting
-        }
-        for continuation in waiting.values { continuation.resume() }
+            return state.changed.take()
+        }?.fulfil(())
     }
 
     /// Waits until more than `offset` bytes are written or it is over: the outcome, nil while it goes on.
     func progress(beyond offset: Int64) async -> Bool? {
-        let ticket = state.withLock { state in
-            state.tickets += 1
-            return state.tickets
+        let changed = state.withLock { state -> Promise<Void>? in
+            guard state.outcome == nil, state.written <= offset else { return nil }
+            state.changed = state.changed ?? Promise()
+            return state.changed
         }
-        await withTaskCancellationHandler {
-            await withCheckedContinuation { continuation in
-                let isDue = state.withLock { state in
-                    if state.outcome != nil || state.written > offset || Task.isCancelled { return true }
-                    state.waiting[ticket] = continuation
-                    return false
-                }
-                if isDue { continuation.resume() }
-            }
-        } onCancel: {
-            state.withLock { $0.waiting.removeValue(forKey: ticket) }?.resume()
-        }
+        _ = try? await changed?.value
         return state.withLock { $0.outcome }
     }
 

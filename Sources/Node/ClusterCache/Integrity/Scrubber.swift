@@ -45,7 +45,7 @@ package struct Scrubber: Sendable {
         let items = try await BlockingThread.run { try self.items() }
         guard bytesPerSecond > 0 else { return false }
         let deadline = ContinuousClock.now + .seconds(schedule.readIntervalSeconds)
-        for item in schedule.due(items, at: UnixTime.now() / 1_000_000_000) {
+        for item in schedule.due(items, at: UnixTime.seconds) {
             guard ContinuousClock.now < deadline else { return true }
             do { try await verify(item) } catch {
                 try Task.checkCancellation()

@@ -164,7 +164,7 @@ package final class StoreIntegrity: Sendable {
 
     func noteVerified(_ digests: [Digest], lastRead: Int64) {
         // On a full disk this fails, and the data is verified again sooner than necessary.
-        try? log.noteVerified(digests, at: UnixTime.now() / 1_000_000_000, lastRead: lastRead)
+        try? log.noteVerified(digests, at: UnixTime.seconds, lastRead: lastRead)
     }
 
     // MARK: Repairing

@@ -263,6 +263,11 @@ extension LayerFetcher {
         }
     }
 
+    /// Fetches all layers of a chain and pins them.
+    func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
+        _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
+    }
+
     /// Pulls what `selections` read of a tree, layer by layer; nil when that is all of it, or cannot be told.
     private func fetchPart(of tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> LayerChain? {
         var manifests: [LayerManifest] = []

@@ -17,11 +17,5 @@ package final class LayerPins: Sendable {
     }
 
     /// Lets all of them be collected again.
-    package func release() {
-        let layers = pinned.withLock { pinned in
-            defer { pinned = [] }
-            return pinned
-        }
-        snapshots.unpin(layers)
-    }
+    package func release() { snapshots.unpin(pinned.withLock { exchange(&$0, with: []) }) }
 }

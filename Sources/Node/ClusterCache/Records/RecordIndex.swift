@@ -61,8 +61,9 @@ package final class RecordIndex: Sendable {
             logger.error("a cache record cannot be read", metadata: ["key": "\(key)", "error": "\(error)"])
             return nil
         }
-        guard let record, holdsAll(record.outputs) else { return nil }
-        let layers = Self.layers(of: record.outputs)
+        guard let record else { return nil }
+        let layers = record.outputs.layers
+        guard layers.allSatisfy({ snapshots.contains($0.id) }) else { return nil }
         guard leases.withLock({ leases in !layers.contains { leases.isCondemned($0.id) } }) else { return nil }
         let found = FoundRecord(record, holders: [dialer.selfID])
         return record.key != record.canonicalKey || isValid(found) ? found : nil
@@ -86,21 +87,17 @@ package final class RecordIndex: Sendable {
         await invalidations.flush()
     }
 
-    private static func layers(of outputs: [LayerChain?]) -> [LayerDescriptor] {
-        outputs.compactMap(\.self).flatMap(\.layers)
-    }
-
     /// The bytes of the layers of this node's own record, for a peer that may come for it.
     package func bytes(of key: CacheKey) -> UInt64? {
         guard let record = localOrKeyOnly(key) else { return nil }
         noteUse(of: key)
-        return UInt64(clamping: Self.layers(of: record.result.outputs).totalBytes)
+        return UInt64(clamping: record.result.outputs.layers.totalBytes)
     }
 
     /// This node's own record for a peer; its layers stay here until the lease expires or `owner` releases it.
     package func lease(_ key: CacheKey, to owner: String) -> FoundRecord? {
         guard let record = localOrKeyOnly(key) else { return nil }
-        let layers = Self.layers(of: record.result.outputs).map(\.id)
+        let layers = record.result.outputs.layers.map(\.id)
         guard leases.withLock({ $0.grant(layers, to: owner, at: Self.now) }) else { return nil }
         noteUse(of: key)
         return record
@@ -109,7 +106,7 @@ package final class RecordIndex: Sendable {
     /// Notes that a record of this node was used, under all its keys: what was used lately is collected last, and
     /// published first.
     private func noteUse(of key: CacheKey) {
-        let now = UnixTime.now() / 1_000_000_000
+        let now = UnixTime.seconds
         guard uses.withLock({ $0.isDue(key, at: now) }) else { return }
         do {
             try store.touch(key, at: now)
@@ -123,7 +120,7 @@ package final class RecordIndex: Sendable {
 
     /// Notes the use of trees that no record names, such as clients' directories.
     package func noteUse(of chain: LayerChain, _ kind: LayerFacts.Kind, _ text: String) {
-        let now = UnixTime.now() / 1_000_000_000
+        let now = UnixTime.seconds
         for layer in chain.layers {
             store.noteUse(of: layer.id, LayerFacts(bytes: layer.bytes, created: now, kind: kind, text: text))
         }
@@ -160,10 +157,6 @@ package final class RecordIndex: Sendable {
     private static let origin = ContinuousClock.now
     private static var now: MonotonicInstant {
         MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
-    }
-
-    private func holdsAll(_ outputs: [LayerChain?]) -> Bool {
-        outputs.allSatisfy { chain in chain.map(holds) ?? true }
     }
 
     /// Whether all layers of a tree are on this node.
@@ -264,7 +257,7 @@ package final class RecordIndex: Sendable {
     /// A result that was invalidated while it was being made is not stored: it must not replace a newer one.
     package func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     {
-        let now = UnixTime.now() / 1_000_000_000
+        let now = UnixTime.seconds
         guard key != record.canonicalKey || invalidations.table.isValid(record.result.lineage) else { return }
         var stored = CacheRecord(
             key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
@@ -277,7 +270,7 @@ package final class RecordIndex: Sendable {
 
     /// Stores and announces those key-only records whose keys have no record here, with one write to the disk.
     package func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws {
-        let now = UnixTime.now() / 1_000_000_000
+        let now = UnixTime.seconds
         let new = records.filter { isValid($0.record) && localOrKeyOnly($0.record.canonicalKey) == nil }.map {
             var stored = CacheRecord(
                 key: $0.record.canonicalKey, canonicalKey: $0.record.canonicalKey, outputs: $0.record.result.outputs,

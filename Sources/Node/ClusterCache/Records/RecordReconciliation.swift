@@ -32,7 +32,7 @@ package actor RecordReconciliation {
         store: RecordStore, records: RecordIndex, fetcher: LayerFetcher, dialer: any PeerDialer, jobs: TaskRegistry,
         logger: Logger
     ) {
-        reunion = Reconciliation(started: Self.now())
+        reunion = Reconciliation(started: UnixTime.seconds)
         self.store = store
         self.records = records
         var background = fetcher
@@ -43,20 +43,18 @@ package actor RecordReconciliation {
         self.logger = logger
     }
 
-    private static func now() -> Int64 { UnixTime.now() / 1_000_000_000 }
-
     /// Compares results with a member that comes back after it was out of reach.
     package func memberChanged(_ change: MemberChange) {
         let peer = change.member.id
         guard peer != dialer.selfID else { return }
         switch change.kind {
-        case .suspected: handle(.suspected(peer, at: Self.now()))
+        case .suspected: handle(.suspected(peer, at: UnixTime.seconds))
         case .refuted: handle(.refuted(peer))
-        case .died: handle(.died(peer, at: Self.now()))
+        case .died: handle(.died(peer, at: UnixTime.seconds))
         case .joined, .restarted, .returned:
             // A boot id has the Unix seconds of the start in its upper half.
             guard change.member.isUp else { return }
-            handle(.up(peer, started: Int64(change.member.bootID >> 32), at: Self.now()))
+            handle(.up(peer, started: Int64(change.member.bootID >> 32), at: UnixTime.seconds))
         case .updated, .left, .load, .holdings, .condition: break
         }
     }
@@ -80,11 +78,11 @@ package actor RecordReconciliation {
         let seconds = try await stream.receive(Peerbuild_Peer_V1_ReconcileRequest.self).ageSeconds
         try await stream.send(Google_Protobuf_Empty())
         await stream.finish()
-        handle(.asked(peer, since: Self.now() - Int64(seconds)))
+        handle(.asked(peer, since: UnixTime.seconds - Int64(seconds)))
     }
 
     private func ask(_ peer: PeerID, since: Int64) async throws {
-        let request = Peerbuild_Peer_V1_ReconcileRequest.with { $0.ageSeconds = UInt32(clamping: Self.now() - since) }
+        let request = Peerbuild_Peer_V1_ReconcileRequest.with { $0.ageSeconds = UInt32(clamping: UnixTime.seconds - since) }
         let _: Google_Protobuf_Empty = try await dialer.call(.reunion, at: peer, request)
     }
 
@@ -123,8 +121,7 @@ package actor RecordReconciliation {
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
         for case let chain? in theirs.result.outputs {
-            let tree = Assignment.Input(chain: chain, holders: [peer])
-            _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+            try await fetcher.hold(chain, from: [peer], in: held)
         }
         let aliases = try store.aliasesWithReads(of: key)
         try await records.add(theirs, key: key, aliases: [], cost: own.cost, name: own.description)

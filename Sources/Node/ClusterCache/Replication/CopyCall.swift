@@ -40,7 +40,7 @@ package struct CopyCall: Sendable {
             return offer
         }
         // One order for the build, so that each batch stands on the layers of the one before.
-        let takers = dialer.livePeers.filter { !$0.load.isDraining }.map(\.id).sorted {
+        let takers = dialer.peersInService.sorted {
             RendezvousHash.weight(of: $0, for: build) > RendezvousHash.weight(of: $1, for: build)
         }
         for taker in takers.prefix(checkpointTargetsMax) {

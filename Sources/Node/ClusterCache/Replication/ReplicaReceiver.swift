@@ -57,7 +57,7 @@ package struct ReplicaReceiver: Sendable {
         }
         let found = try PeerMessage.record(offer.record)
         // With the giver's times: a copy of something old must not outlast what this node uses.
-        let now = UnixTime.now() / 1_000_000_000
+        let now = UnixTime.seconds
         var record = CacheRecord(
             key: CacheKey(try PeerMessage.digest(offer.key)), canonicalKey: found.canonicalKey,
             outputs: found.result.outputs, created: min(max(0, offer.created), now),
@@ -98,8 +98,7 @@ package struct ReplicaReceiver: Sendable {
         }
         guard await disk.makeRoom(forCopyOf: missing.totalBytes) else { throw NoRoom() }
         for chain in chains {
-            let tree = Assignment.Input(chain: chain, holders: [giver])
-            _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+            try await fetcher.hold(chain, from: [giver], in: held)
         }
         // The result is whole without them: an export gets a missing blob elsewhere.
         for blob in missing.compactMap(\.blob) where await disk.makeRoom(forCopyOf: blob.size) {

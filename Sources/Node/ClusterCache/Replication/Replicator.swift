@@ -62,15 +62,12 @@ package actor Replicator {
         self.dialer = dialer
     }
 
-    /// The nodes whose copies count: those that are up and not draining.
-    package nonisolated var takers: [PeerID] { dialer.livePeers.filter { !$0.load.isDraining }.map(\.id) }
-
     /// Maintains `--min-copies` until the task is cancelled.
     package func run(counters: RuntimeCounters, logger: Logger) async {
         var last: (executed: UInt64, takers: [PeerID])?
         var (checks, hasWarned) = (0, false)
         while (try? await Task.sleep(for: Self.checkInterval)) != nil {
-            let now = (executed: counters.current.verticesExecuted, takers: takers)
+            let now = (executed: counters.current.verticesExecuted, takers: dialer.peersInService)
             checks = last.map { $0 == now } == true ? checks + 1 : 0
             last = now
             // Two passes follow a change, because a result is counted shortly before its record is stored.
@@ -98,7 +95,7 @@ package actor Replicator {
         let entries = try await BlockingThread.run { [stores, costMin] in
             try stores.records.entries(worth: costMin)
         }
-        var takers = takers
+        var takers = dialer.peersInService
         let (counted, listed) = (Set(takers), Set(entries.map(\.key)))
         given = given.filter { listed.contains($0.key) }.mapValues {
             ($0.keepers.filter(counted.contains), $0.lastUsed)
@@ -127,7 +124,7 @@ package actor Replicator {
         var page: [CacheRecord] = []
         for entry in entries {
             if records.local(entry.key) != nil, let record = try stores.records.record(for: entry.key),
-                held.hold(record.outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
+                held.hold(record.outputs.layers.map(\.id))
             {
                 page.append(record)
             } else if (given[entry.key]?.keepers.count ?? 0) < copies {
@@ -156,7 +153,7 @@ package actor Replicator {
 
     /// The lowest layer that a step has made; all that stands on it goes the same way.
     private static func anchor(of record: CacheRecord) -> Digest {
-        let layers = record.outputs.compactMap(\.self).flatMap(\.layers)
+        let layers = record.outputs.layers
         return (layers.first { $0.blob == nil } ?? layers.last)?.id ?? record.key.digest
     }
 
@@ -190,4 +187,9 @@ package actor Replicator {
         tally.kept += gain
         tally.left -= gain
     }
+}
+
+extension PeerDialer {
+    /// The live peers that are not draining, and so may store replicas.
+    package var peersInService: [PeerID] { livePeers.filter { !$0.load.isDraining }.map(\.id) }
 }

@@ -88,7 +88,7 @@ final class NodeDrain: Sendable {
             var (isCopying, told, wakening) = (false, began, Wakening.look)
             while true {
                 guard door.refusal != nil else { throw DrainError.uncordoned(name) }
-                let sight = sight(giver, isCopying: isCopying)
+                let sight = sight(isCopying: isCopying)
                 for order in course.orders(for: sight, after: .now - began) {
                     switch order {
                     case .end(let isLate): return (sight, isLate)
@@ -120,14 +120,14 @@ final class NodeDrain: Sendable {
         }
     }
 
-    private func sight(_ giver: Replicator, isCopying: Bool) -> DrainState.Sight {
+    private func sight(isCopying: Bool) -> DrainState.Sight {
         var sight = DrainState.Sight()
         sight.builds = max(builds.views.count, door.clientsAtWork(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current
         sight.steps = max(work.count, slots.running + slots.queued)
         sight.made = executing.counters.current.verticesExecuted
-        sight.hasTakers = !giver.takers.isEmpty
+        sight.hasTakers = !peers.cluster.peersInService.isEmpty
         sight.isCopying = isCopying
         return sight
     }

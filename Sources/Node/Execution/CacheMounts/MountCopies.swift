@@ -217,8 +217,3 @@ struct MountCopies: Sendable {
 
     private final class Stop: Sendable { let isRaised = Atomic(false) }
 }
-
-extension UnixTime {
-    /// Milliseconds since 1970.
-    static var milliseconds: UInt64 { UInt64(clamping: now() / 1_000_000) }
-}

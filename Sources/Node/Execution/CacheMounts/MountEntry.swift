@@ -84,9 +84,7 @@ struct MountEntry {
     ///
     /// Returns if that node takes no steps, or if this one has such writes too: then each would refuse it.
     private func refuse(for node: PeerID, _ reason: String) throws {
-        guard mounts.status(of: use.key).failure == nil,
-            mounts.dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining })
-        else { return }
+        guard mounts.status(of: use.key).failure == nil, mounts.dialer.peersInService.contains(node) else { return }
         throw VertexFailure(
             "the cache mount \(use.id) cannot be copied from node \(mounts.dialer.name(of: node)) (\(reason)), so the step "
                 + "has to run there; prune the mount, or name it in --local-cache-mount", blame: .node(.other))

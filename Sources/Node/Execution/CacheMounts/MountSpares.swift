@@ -6,6 +6,7 @@ internal import Gossip
 internal import Interfaces
 internal import Logging
 internal import OCI
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import Synchronization
@@ -129,7 +130,7 @@ final class MountSpares: Sendable {
         try await update.pull(status.vector, from: offer.holder)
         KeptDirectory(path: directory.path).noteUse(
             "cached mount \(offer.id) from node \(mounts.dialer.name(of: offer.holder))",
-            at: UnixTime.now() / 1_000_000_000)
+            at: UnixTime.seconds)
     }
 }
 
@@ -149,7 +150,7 @@ package actor MountGiver {
     /// Begins without knowledge of other replicas.
     package init(_ mounts: ClusterMounts) { self.mounts = mounts }
 
-    private var takers: [PeerID] { mounts.dialer.livePeers.filter { !$0.load.isDraining }.map(\.id) }
+    private var takers: [PeerID] { mounts.dialer.peersInService }
 
     /// Offers each mount with writes that no keeper has; ends early when the task is cancelled.
     ///

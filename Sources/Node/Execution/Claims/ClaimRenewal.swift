@@ -126,10 +126,5 @@ private final class Forgotten: Sendable {
         signal.yield()
     }
 
-    func take() -> [Int] {
-        numbers.withLock { numbers in
-            defer { numbers = [] }
-            return numbers
-        }
-    }
+    func take() -> [Int] { numbers.withLock { exchange(&$0, with: []) } }
 }

@@ -37,9 +37,9 @@ struct ClaimWaiter: Sendable {
             group.addTask {
                 defer { told.finish() }
                 return .answer(
-                    try await claims.acquire(execution.key, rejecting: rejecting) {
-                        listening.holder = $0
-                        told.yield($0)
+                    try await claims.acquire(execution.key, rejecting: rejecting) { holder in
+                        listening.holder.withLock { $0 = holder }
+                        told.yield(holder)
                     })
             }
             group.addTask {
@@ -50,7 +50,7 @@ struct ClaimWaiter: Sendable {
             while let event = try await group.next() {
                 if case .answer(let value) = event {
                     answer = value
-                    if case .outcome = value, listening.isOn {
+                    if case .outcome = value, listening.isOn.withLock(\.self) {
                         group.addTask {
                             try await Task.sleep(for: Self.farewellLimit)
                             return .late
@@ -70,7 +70,7 @@ struct ClaimWaiter: Sendable {
     ) async {
         let reason = "\(StepTrail.followingWait), which runs this step on \(dialer.name(of: holder))"
         try? await WaitNotice.during(reason, observer.progress) { _ in
-            while listening.holder == holder, try await !join(execution, at: holder, observer, listening) {
+            while listening.holder.withLock(\.self) == holder, try await !join(execution, at: holder, observer, listening) {
                 try await Task.sleep(for: Self.retryDelay)
             }
         }
@@ -80,15 +80,15 @@ struct ClaimWaiter: Sendable {
     private func join(
         _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ listening: Listening
     ) async throws -> Bool {
-        defer { listening.isOn = false }
+        defer { listening.isOn.withLock { $0 = false } }
         do {
             if holder == dialer.selfID {
                 guard let run = runs.run(of: execution.key) else { return false }
-                listening.isOn = true
+                listening.isOn.withLock { $0 = true }
                 return try await run.follow(.init(execution, observer)) != nil
             }
             return try await remote.join(execution, at: holder, observer) {
-                listening.isOn = true
+                listening.isOn.withLock { $0 = true }
             }
         } catch {
             // The arbiter says what became of the claim; this was only its output.
@@ -103,17 +103,7 @@ struct ClaimWaiter: Sendable {
 
 /// Whether output comes from another run now.
 private final class Listening: Sendable {
-    private let state = Mutex(false)
-    private let newest = Mutex<PeerID?>(nil)
-
-    /// The node that has the claim now.
-    var holder: PeerID? {
-        get { newest.withLock { $0 } }
-        set { newest.withLock { $0 = newValue } }
-    }
-
-    var isOn: Bool {
-        get { state.withLock { $0 } }
-        set { state.withLock { $0 = newValue } }
-    }
+    /// The node that currently holds the claim.
+    let holder = Mutex<PeerID?>(nil)
+    let isOn = Mutex(false)
 }

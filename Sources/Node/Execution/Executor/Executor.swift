@@ -255,7 +255,7 @@ package struct Executor: Sendable {
             }
             return (outputs, (clock.now - start).inSeconds)
         }
-        _ = held.hold(outputs.compactMap(\.self).flatMap(\.layers).map(\.id))
+        _ = held.hold(outputs.layers.map(\.id))
         counters.add(\.verticesExecuted, 1)
         let record = try await record(outputs, of: execution, seconds: seconds)
         return .finished(record, merged: false, moved: tally.value, seconds: seconds)

@@ -1,5 +1,7 @@
+internal import Interfaces
 internal import Logging
 internal import Synchronization
+internal import Tasks
 package import Worker
 
 /// Whether this node can run steps: an empty container tells.
@@ -13,8 +15,8 @@ package actor RuntimeHealth {
     private let trial: @Sendable () async throws -> MissingCapability?
     private let logger: Logger
     private let known = Mutex<MissingCapability?>(nil)
-    private var isTrying = false
-    private var waiting: [CheckedContinuation<Void, Never>] = []
+    /// Fulfilled when the running probe ends; nil while none is running.
+    private var running: Promise<Void>?
 
     init(logger: Logger, trial: @escaping @Sendable () async throws -> MissingCapability?) {
         self.logger = logger
@@ -26,24 +28,19 @@ package actor RuntimeHealth {
 
     /// Tries it, or waits for the trial that is under way; gives what is missing.
     package func check() async -> MissingCapability? {
-        if isTrying {
-            await withCheckedContinuation { waiting.append($0) }
+        if let running {
+            _ = try? await running.value
             return lack
         }
-        isTrying = true
+        running = Promise()
         // One that was cancelled says nothing.
         do { note(try await trial()) } catch { logger.debug("a trial was cancelled") }
-        isTrying = false
-        for continuation in waiting { continuation.resume() }
-        waiting = []
+        running.take()?.fulfil(())
         return lack
     }
 
     private func note(_ found: MissingCapability?) {
-        let before = known.withLock { known in
-            defer { known = found }
-            return known
-        }
+        let before = known.withLock { exchange(&$0, with: found) }
         guard before?.fault != found?.fault else { return }
         if let found {
             logger.error("this node cannot run steps, and builds go elsewhere: \(found)")

@@ -1,4 +1,4 @@
-internal import Glibc
+internal import ClusterCache
 package import Gossip
 package import Scheduler
 internal import Solver
@@ -77,9 +77,7 @@ package actor MachineSampler {
 
     /// Bytes that the file system of `path` still takes; nil when it cannot be asked.
     package static func diskFree(at path: String) -> UInt64? {
-        var status = statvfs()
-        guard statvfs(path, &status) == 0 else { return nil }
-        return UInt64(status.f_bavail) * UInt64(status.f_frsize)
+        GarbageCollector.space(at: path).map { UInt64($0.free) }
     }
 }
 

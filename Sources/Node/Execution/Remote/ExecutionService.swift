@@ -237,10 +237,7 @@ final class StepEventQueue: Sendable {
     }
 
     private func sendWaiting(to stream: any PeerStream) async throws {
-        let events = waiting.withLock { waiting in
-            defer { waiting = [] }
-            return waiting
-        }
+        let events = waiting.withLock { exchange(&$0, with: []) }
         for event in events { try await stream.send(event) }
     }
 }
