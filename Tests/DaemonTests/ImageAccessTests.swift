@@ -70,7 +70,7 @@ import Testing
         let registry = try await DockerRegistry.start(user: "ann", password: "word")
         defer { registry.stop() }
         let ann = (user: "ann", secret: "word")
-        let credentials = ClosureCredentials { _ in RegistryLogin(username: "ann", secret: "word") }
+        let credentials = ClosureCredentials { _ in RegistryCredentials(username: "ann", secret: "word") }
         let blobs = try await Pushed.push(to: registry, credentials)
         let strangers: [(user: String, secret: String)?] = [nil, ("bob", "word"), ("ann", "guess")]
         let key = try ClusterKey.generate()

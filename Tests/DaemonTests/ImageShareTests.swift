@@ -1,17 +1,16 @@
+@testable import ClusterCache
 import ClusterModel
+@testable import Coordinator
+@testable import Daemon
 import Foundation
+@testable import ImageSource
+import Interfaces
 import Logging
 import OCI
 import Registry
 import RegistryFixtures
 import Sodium
 import Testing
-
-@testable import ClusterCache
-@testable import Coordinator
-@testable import ImageSource
-@testable import Daemon
-@testable import ImageSource
 
 @Suite(.serialized) struct `An image that all nodes want at once` {
     private static let layers = 5
@@ -43,7 +42,7 @@ import Testing
     func `is pulled by its owner with the login of the build that asks`() async throws {
         let registry = try await DockerRegistry.start(user: "ann", password: "word")
         defer { registry.stop() }
-        let ann = ClosureCredentials { _ in RegistryLogin(username: "ann", secret: "word") }
+        let ann = ClosureCredentials { _ in RegistryCredentials(username: "ann", secret: "word") }
         let blobs = try await Self.push(to: registry, ann)
         let reference = try Reference(parsing: registry.host + "/team/base:1")
         // Without a key other nodes do not hear logins.

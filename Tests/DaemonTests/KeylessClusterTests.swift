@@ -58,7 +58,7 @@ struct KeylessClusterTests {
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
             counters: RuntimeCounters(), standing: PeerReputation(), givesLogins: hasKey, logger: logger)
-        let login = RegistryLogin(username: "ann", secret: "word")
+        let login = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(
             reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in login })

@@ -170,35 +170,28 @@ import Testing
         }
     }
 
-    @Test func `an image of a client's content store and one of a directory give the same tree`() async throws {
+    @Test func `an image from a client's content store has the same layers as from a registry`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
             let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
             let client = MemoryContentStore()
-            let layout = node.directory + "/layout"
-            try FileManager.default.createDirectory(atPath: layout + "/blobs/sha256", withIntermediateDirectories: true)
-            let blobs = try base.layers.map { try node.content.read($0.digest) } + [base.config, base.manifest]
-            for blob in blobs {
+            for blob in try base.layers.map({ try node.content.read($0.digest) }) + [base.config, base.manifest] {
                 await client.set(blob)
-                try Data(blob).write(to: URL(fileURLWithPath: layout + "/blobs/sha256/" + Digest.of(blob).hex))
             }
-            for provider in [SessionBlobs(client, name: "lib"), LayoutDirectoryBlobs(directory: layout)]
-                as [any BlobProvider]
-            {
-                try await ImageFixture.with { other in
-                    let source = OCILayoutSource(loader: other.loader)
-                    let digest = Digest.of(base.manifest)
-                    #expect(try await source.resolve(digest, platform: .host, in: provider).config == base.config)
-                    let chain = try await source.fetch(digest, platform: .host, in: provider)
-                    #expect(chain.id == pulled.id)
-                    // A collection may take the blobs and leave the layers.
-                    let blob = try #require(chain.layers.first?.blob)
-                    try other.content.delete(blob.digest)
-                    await source.restoreBlobs(of: chain, from: provider) { _, _, _, _, _ in }
-                    #expect(other.content.contains(blob.digest))
-                }
+            let provider = SessionBlobs(client, name: "lib")
+            try await ImageFixture.with { other in
+                let source = OCILayoutSource(loader: other.loader)
+                let digest = Digest.of(base.manifest)
+                #expect(try await source.resolve(digest, platform: .host, in: provider).config == base.config)
+                let chain = try await source.fetch(digest, platform: .host, in: provider)
+                #expect(chain.id == pulled.id)
+                // Garbage collection may evict the blobs and keep the layers.
+                let blob = try #require(chain.layers.first?.blob)
+                try other.content.delete(blob.digest)
+                await source.restoreBlobs(of: chain, from: provider) { _, _, _, _, _ in }
+                #expect(other.content.contains(blob.digest))
             }
         }
     }

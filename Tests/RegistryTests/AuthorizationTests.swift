@@ -1,4 +1,5 @@
 import Foundation
+import Interfaces
 import OCI
 import Registry
 import RegistryFixtures
@@ -40,8 +41,8 @@ import Testing
         return LoopbackHTTPServer.Response(200, body: Array(#"{"\#(name)":"good","expires_in":300}"#.utf8))
     }
 
-    @Test(arguments: [RegistryLogin(username: "me", secret: "secret"), RegistryLogin(username: "", secret: "id/token")])
-    func `a token is fetched once a scope and used for every request`(login: RegistryLogin) async throws {
+    @Test(arguments: [RegistryCredentials(username: "me", secret: "secret"), RegistryCredentials(username: "", secret: "id/token")])
+    func `a token is fetched once a scope and used for every request`(login: RegistryCredentials) async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
         let asked = Mutex<[String]>([])
@@ -65,7 +66,7 @@ import Testing
     @Test func `a refused login is told with the token server's words and the remedy`() async throws {
         let (server, body) = try await Self.tokenRegistry()
         let client = RegistryFixture.client()
-        let credentials = ClosureCredentials { _ in RegistryLogin(username: "me", secret: "wrong") }
+        let credentials = ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "wrong") }
         let repository = client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
         let error = await #expect(throws: RegistryError.self) {
             try await repository.readBlob(RegistryFixture.blob(body))
@@ -84,7 +85,7 @@ import Testing
         let client = RegistryFixture.client()
         let repository = client.repository(
             of: try Reference(parsing: "\(server.host)/app:1"),
-            credentials: ClosureCredentials { _ in RegistryLogin(username: "me", secret: "secret") })
+            credentials: ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "secret") })
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
         #expect(error?.kind == .unauthorized)
         #expect(server.requests.allSatisfy { $0.header("Authorization") == nil })
@@ -100,7 +101,7 @@ import Testing
         let reference = try Reference(parsing: "\(registry.host)/app:1")
         let bytes = Array("x".utf8)
         for (secret, isRight) in [("secret", true), ("wrong", false)] {
-            let credentials = ClosureCredentials { _ in RegistryLogin(username: "me", secret: secret) }
+            let credentials = ClosureCredentials { _ in RegistryCredentials(username: "me", secret: secret) }
             let repository = client.repository(of: reference, credentials: credentials)
             if isRight {
                 try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) }

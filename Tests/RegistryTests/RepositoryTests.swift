@@ -1,4 +1,5 @@
 import Foundation
+import Interfaces
 import OCI
 import Registry
 import RegistryFixtures
@@ -204,7 +205,7 @@ import Testing
         let client = RegistryFixture.client()
         let repository = client.repository(
             of: try Reference(parsing: "\(server.host)/app:1"),
-            credentials: ClosureCredentials { _ in RegistryLogin(username: "me", secret: "secret") })
+            credentials: ClosureCredentials { _ in RegistryCredentials(username: "me", secret: "secret") })
         var blob = RegistryFixture.blob(bytes, type: MediaType.dockerForeignLayerGzip)
         await #expect(throws: RegistryError.self) { try await repository.download(blob) { _ in } }
         blob.urls = ["ftp://\(elsewhere.host)/no", "http://\(elsewhere.host)/layer"]

@@ -10,7 +10,7 @@ import Testing
     private typealias Response = LoopbackHTTPServer.Response
 
     private static let body = Array("private".utf8)
-    private static let login = RegistryLogin(username: "me", secret: "secret")
+    private static let login = RegistryCredentials(username: "me", secret: "secret")
 
     private static func challenge(
         _ request: LoopbackHTTPServer.Request, realm: String? = nil, scope: String = ""
@@ -97,7 +97,7 @@ import Testing
                 : Response(307, headers: [("Location", "http://\(other.host)/v2/moved/blobs/x")])
         }
         let credentials = ClosureCredentials {
-            $0 == other.host ? RegistryLogin(username: "o", secret: "o") : Self.login
+            $0 == other.host ? RegistryCredentials(username: "o", secret: "o") : Self.login
         }
         #expect(try await Self.repository(server, client, credentials).readBlob(blob) == Self.body)
         #expect(other.requests.map { $0.header("Authorization") } == [nil, "Basic bzpv", "Bearer other"])

@@ -24,22 +24,18 @@ package struct ExportInput: Sendable {
         package var config: [UInt8]?
         /// Config JSON of the base image of the last stage.
         package var baseConfig: [UInt8]?
-        /// The value of `moby.buildkit.cache.v0` for an inline cache, as JSON text.
-        package var inlineCache: [UInt8]?
         /// What is stated about the tree.
         package var statements: [StatementDraft] = []
 
         package init(
             id: String? = nil, platform: Platform, chain: LayerChain, config: [UInt8]? = nil,
-            baseConfig: [UInt8]? = nil,
-            inlineCache: [UInt8]? = nil
+            baseConfig: [UInt8]? = nil
         ) {
             self.id = id ?? platform.description
             self.platform = platform
             self.chain = chain
             self.config = config
             self.baseConfig = baseConfig
-            self.inlineCache = inlineCache
         }
     }
 

@@ -106,7 +106,7 @@ struct ReplayCommand: AsyncParsableCommand {
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
         let logins = ClosureCredentials { host in
             try await credentials.login(forHost: host).map {
-                RegistryLogin(username: $0.username, secret: $0.secret)
+                RegistryCredentials(username: $0.username, secret: $0.secret)
             }
         } token: { request in
             credentials.registryToken(forHost: request.host).map { RegistryToken(text: $0) }

@@ -1,7 +1,8 @@
 internal import Files
 internal import Foundation
-internal import OCI
 package import Interfaces
+internal import OCI
+internal import Synchronization
 
 /// Lends a program an SSH agent of the client: makes a socket, calls the closure with its path, and removes it.
 package typealias AgentLender =
@@ -48,13 +49,14 @@ struct GitLogin: Sendable {
             guard !needsSSH else { throw GitError.noSSHAgent(id) }
             return try await body(program)
         }
-        let (ready, result) = (program, Outcome<Value>())
-        try await lender(id, session) { socket in
-            var program = ready
+        let result = Mutex<Value?>(nil)
+        try await lender(id, session) { [program] socket in
+            var program = program
             program.environment.append("SSH_AUTH_SOCK=" + socket)
-            await result.set(try await body(program))
+            let value = try await body(program)
+            result.withLock { $0 = value }
         }
-        guard let value = await result.value else { throw CancellationError() }
+        guard let value = result.withLock({ $0 }) else { throw CancellationError() }
         return value
     }
 
@@ -68,11 +70,6 @@ struct GitLogin: Sendable {
         guard bundlePath == nil, request.remote.isHTTP else { return Self.nobody }
         let logins = [request.remote.login, try await header()].map { $0 ?? "" }
         return logins == ["", ""] ? Self.nobody : Digest.of(logins.joined(separator: "\n").utf8).hex
-    }
-
-    private actor Outcome<Value: Sendable> {
-        private(set) var value: Value?
-        func set(_ value: Value) { self.value = value }
     }
 
     /// Secrets for the host come before those for all; a header before a token.

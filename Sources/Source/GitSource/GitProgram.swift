@@ -61,25 +61,24 @@ struct GitProgram: Sendable {
         var remote: GitRemote
         var limits: WatchedProgram.Limits
 
+        private init(_ doing: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
+            (self.doing, self.remote) = (doing, remote)
+            limits = .init(total: timeout, silence: idleTimeout, outputBytesMax: 8 << 20)
+        }
+
         /// Work in a local repository.
         static func local(_ doing: String, _ remote: GitRemote) -> Work {
-            Work(
-                doing: doing, remote: remote,
-                limits: .init(total: .seconds(1800), silence: .seconds(1800), outputBytesMax: 8 << 20))
+            Work(doing, remote, timeout: .seconds(1800), idleTimeout: .seconds(1800))
         }
 
-        /// A question that a server has to answer.
+        /// A short request to the server.
         static func question(_ doing: String, _ remote: GitRemote) -> Work {
-            Work(
-                doing: doing, remote: remote,
-                limits: .init(total: .seconds(90), silence: .seconds(90), outputBytesMax: 8 << 20))
+            Work(doing, remote, timeout: .seconds(90), idleTimeout: .seconds(90))
         }
 
-        /// A transfer, during which git says again and again how far it is.
+        /// A transfer, during which git prints its progress.
         static func transfer(_ doing: String, _ remote: GitRemote) -> Work {
-            Work(
-                doing: doing, remote: remote,
-                limits: .init(total: .seconds(7200), silence: .seconds(300), outputBytesMax: 8 << 20))
+            Work(doing, remote, timeout: .seconds(7200), idleTimeout: .seconds(300))
         }
     }
 

@@ -5,6 +5,8 @@ internal import Synchronization
 
 /// An open blob: random access, and a cursor for reading it through.
 package final class BlobReader: Sendable {
+    private static let pieceBytes = 1 << 20
+
     package let digest: Digest
     package let size: Int64
     let path: String
@@ -49,6 +51,13 @@ package final class BlobReader: Sendable {
         }
         if let failure { throw failure }
         return bytes
+    }
+
+    /// Passes the whole blob to `body` in pieces of 1 MiB.
+    package func forEachPiece(_ body: ([UInt8]) async throws -> Void) async throws {
+        for offset in stride(from: 0, to: size, by: Self.pieceBytes) {
+            try await body(bytes(at: offset, count: Self.pieceBytes))
+        }
     }
 
     /// Reads on from where the last `read(into:)` ended.

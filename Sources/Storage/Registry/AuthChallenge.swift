@@ -17,8 +17,6 @@ private struct ChallengeScanner {
     let bytes: [UInt8]
     var position = 0
 
-    init(bytes: [UInt8]) { self.bytes = bytes }
-
     mutating func challenges() -> [AuthChallenge] {
         var result: [AuthChallenge] = []
         while true {

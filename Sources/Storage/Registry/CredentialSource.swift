@@ -1,21 +1,11 @@
 package import Interfaces
-
-/// User name and password for a registry, or an identity token.
-package struct RegistryLogin: Sendable, Hashable {
-    /// Empty when `secret` is an identity (refresh) token.
-    package var username: String
-    package var secret: String
-
-    package init(username: String, secret: String) {
-        self.username = username
-        self.secret = secret
-    }
-}
+package import OCI
+internal import Synchronization
 
 /// Where logins come from; asked only after a registry wanted one.
 package protocol CredentialSource: Sendable {
     /// The login for a registry host such as `registry-1.docker.io` or `localhost:5000`; nil is anonymous.
-    func login(forHost host: String) async throws -> RegistryLogin?
+    func login(forHost host: String) async throws -> RegistryCredentials?
     /// A token that the client has configured or fetches itself; nil when it provides none.
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
     /// The client's session that the logins are of; what a registry says counts until its end.
@@ -32,24 +22,65 @@ extension CredentialSource {
 /// Knows no logins: anonymous access everywhere.
 package struct AnonymousAccess: CredentialSource {
     package init() {}
-    package func login(forHost host: String) async throws -> RegistryLogin? { nil }
+    package func login(forHost host: String) async throws -> RegistryCredentials? { nil }
 }
 
 /// Logins from a closure.
 package struct ClosureCredentials: CredentialSource {
-    private let ask: @Sendable (_ host: String) async throws -> RegistryLogin?
+    private let ask: @Sendable (_ host: String) async throws -> RegistryCredentials?
     private let askToken: @Sendable (RegistryTokenRequest) async throws -> RegistryToken?
 
     package init(
-        _ ask: @escaping @Sendable (_ host: String) async throws -> RegistryLogin?,
+        _ ask: @escaping @Sendable (_ host: String) async throws -> RegistryCredentials?,
         token: @escaping @Sendable (RegistryTokenRequest) async throws -> RegistryToken? = { _ in nil }
     ) {
         self.ask = ask
         askToken = token
     }
 
-    package func login(forHost host: String) async throws -> RegistryLogin? { try await ask(host) }
+    package func login(forHost host: String) async throws -> RegistryCredentials? { try await ask(host) }
 
     /// Calls the second closure.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { try await askToken(request) }
+}
+
+/// Tells whether two logins are the same, without keeping either.
+///
+/// It lives in memory and on links between nodes only.
+package struct CredentialsHash: Hashable, Sendable {
+    package let digest: Digest
+
+    package init(digest: Digest) { self.digest = digest }
+
+    /// The mark of a login at a registry host.
+    package init(_ login: RegistryCredentials, host: String) {
+        digest = Digest.of([host, login.username, login.secret].joined(separator: "\0").utf8)
+    }
+}
+
+/// Logins of another source, and which of them a registry was given.
+package final class NotedCredentials: CredentialSource {
+    private let base: any CredentialSource
+    private let given = Mutex<Set<CredentialsHash>>([])
+
+    package init(_ base: any CredentialSource) { self.base = base }
+
+    package var session: (any AnyObject & Sendable)? { base.session }
+
+    /// Marks of all logins that were asked for; none after anonymous access.
+    package var marks: Set<CredentialsHash> { given.withLock(\.self) }
+
+    package func login(forHost host: String) async throws -> RegistryCredentials? {
+        let login = try await base.login(forHost: host)
+        if let login, !login.secret.isEmpty { given.withLock { _ = $0.insert(CredentialsHash(login, host: host)) } }
+        return login
+    }
+
+    /// Notes a token like a login: what a registry returns for it is not public.
+    package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard let token = try await base.token(for: request) else { return nil }
+        let mark = CredentialsHash(RegistryCredentials(username: "", secret: token.text), host: request.host)
+        given.withLock { _ = $0.insert(mark) }
+        return token
+    }
 }

@@ -20,8 +20,6 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         case invalid
         /// It failed itself (429, 5xx), or refused for another reason.
         case refused
-        /// The image is not made for the platform.
-        case noPlatform
     }
 
     package var kind: Kind
@@ -49,7 +47,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         switch kind {
         case .unreachable, .silent: true
         case .refused: status.map { $0 == 408 || $0 == 429 || $0 >= 500 } ?? false
-        case .notFound, .unauthorized, .denied, .tls, .invalid, .noPlatform: false
+        case .notFound, .unauthorized, .denied, .tls, .invalid: false
         }
     }
 
@@ -77,7 +75,6 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
                 + "and keypair if it requires a client certificate"
         case .invalid: "\(host) sent a wrong answer: \(detail)"
         case .refused: "\(host) failed (\(answer))"
-        case .noPlatform: "\(detail)"
         }
     }
 

@@ -22,7 +22,7 @@ struct TokenServer {
     private var host: String { HTTPAddress(request.realm)?.authority ?? request.realm }
 
     /// A token for `login`, or an anonymous one: by GET with Basic authentication, or by an OAuth 2 POST.
-    func token(for login: RegistryLogin?) async throws -> RegistryToken {
+    func token(for login: RegistryCredentials?) async throws -> RegistryToken {
         guard let login, !login.secret.isEmpty else { return try await send(get(nil)) }
         guard target.endpoint.maySendCredentials(to: request.realm) else {
             throw RegistryError(
@@ -54,7 +54,7 @@ struct TokenServer {
         return RegistryToken(text: text, lifetimeSeconds: decoded.expires_in ?? 0)
     }
 
-    private func get(_ login: RegistryLogin?) -> HTTPRequest {
+    private func get(_ login: RegistryCredentials?) -> HTTPRequest {
         let fields = [("service", request.service), ("account", login?.username ?? "")]
         let query = Self.form(fields + request.scopes.map { ("scope", $0) })
         var get = HTTPRequest(url: URLText.adding(query: query, to: request.realm))
@@ -62,7 +62,7 @@ struct TokenServer {
         return get
     }
 
-    private func post(_ login: RegistryLogin) -> HTTPRequest {
+    private func post(_ login: RegistryCredentials) -> HTTPRequest {
         let grant =
             login.username.isEmpty
             ? [("grant_type", "refresh_token"), ("refresh_token", login.secret)]
@@ -81,7 +81,7 @@ struct TokenServer {
     }
 }
 
-extension RegistryLogin {
+extension RegistryCredentials {
     /// The value of an `Authorization` header (RFC 7617).
     var basicAuthorization: String { "Basic " + Data((username + ":" + secret).utf8).base64EncodedString() }
 }

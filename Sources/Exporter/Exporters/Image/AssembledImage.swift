@@ -34,6 +34,9 @@ package struct AssembledImage: Sendable {
     /// In the order of the index: images, then what is stated about them.
     package var manifests: [Descriptor] { parts.map(\.manifest) + parts.compactMap(\.attestation?.manifest) }
 
+    /// The registries that have each layer's blob.
+    var origins: [Digest: [BlobOrigin]] { parts.reduce(into: [:]) { $0.merge($1.origins) { first, _ in first } } }
+
     /// All blobs in the order in which they have to be written: layers and configs, manifests, index; each once.
     package var blobs: [(descriptor: Descriptor, kind: String)] {
         var seen: Set<Digest> = []

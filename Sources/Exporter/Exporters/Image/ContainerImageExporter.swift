@@ -53,9 +53,7 @@ extension ImageWriter {
         }
         do {
             progress("pushing layers", "", 0, 0, false)
-            let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in
-                all.merge(part.origins) { first, _ in first }
-            }
+            let origins = image.origins
             let blobs = image.blobs.filter { $0.kind == "layer" || $0.kind == "config" }.map(\.descriptor)
                 .filter { !ForeignLayer.isType($0.mediaType) }
             _ = try await ImageLoader.parallel(blobs) { blob in
@@ -84,8 +82,7 @@ extension ImageWriter {
             report(blob.digest.description, "", $0, blob.size, $0 == blob.size)
         } from: {
             try await require(blob, origins: origins)
-            let reader = try content.reader(of: blob.digest)
-            return BlobSource(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
+            return try storedSource(of: blob.digest)
         }
     }
 

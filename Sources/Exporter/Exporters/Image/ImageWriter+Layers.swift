@@ -23,7 +23,7 @@ extension ImageWriter {
         of chain: LayerChain, compression: LayerCompression, isForced: Bool
     ) async throws -> [Blob] {
         let packer = LayerPacker(
-            content: content, snapshots: snapshots, index: index, compression: compression, isForced: isForced,
+            loader: loader, compression: compression, isForced: isForced,
             usesOCITypes: true)
         return try await packer.pack(chain, epoch: nil, base: []).map {
             Blob(descriptor: $0.blob, diffID: $0.diffID, created: $0.created, origins: $0.origins)
@@ -33,17 +33,19 @@ extension ImageWriter {
     /// The bytes of a blob, fetched if they are not here.
     package func source(of blob: Blob) async throws -> BlobSource {
         try await require(blob.descriptor, origins: blob.origins)
-        let reader = try content.reader(of: blob.descriptor.digest)
-        return BlobSource(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
+        return try storedSource(of: blob.descriptor.digest)
     }
 
     /// The bytes of a blob that `provider` has, by way of this node's disk.
     package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> BlobSource {
-        let loader = ImageLoader(content: content, snapshots: snapshots, index: index)
         if try await !content.hasIntact(blob.digest) {
             try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
         }
-        let reader = try content.reader(of: blob.digest)
+        return try storedSource(of: blob.digest)
+    }
+
+    func storedSource(of digest: Digest) throws -> BlobSource {
+        let reader = try content.reader(of: digest)
         return BlobSource(size: reader.size) { offset, count in try reader.bytes(at: offset, count: count) }
     }
 }

@@ -21,14 +21,14 @@ package struct ImageWriter: Sendable {
         "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
     ]
 
-    let content: ContentStore
-    let snapshots: SnapshotStore
-    let index: LayerBlobIndex
+    let loader: ImageLoader
     let registry: RegistryClient
     let credentials: any CredentialSource
     let blobFetcher: BlobFetcher?
     let progress: OperationContext.Progress
     private let verified = VerifiedBlobs()
+
+    var content: ContentStore { loader.content }
 
     /// Makes an exporter for one client.
     ///
@@ -39,9 +39,7 @@ package struct ImageWriter: Sendable {
         blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
     ) {
-        content = loader.content
-        snapshots = loader.snapshots
-        index = loader.index
+        self.loader = loader
         self.registry = registry
         self.credentials = credentials
         self.blobFetcher = blobFetcher
@@ -65,7 +63,7 @@ package struct ImageWriter: Sendable {
                 "exporter option \"compression=estargz\" conflicts with \"oci-mediatypes=false\"; remove one of them")
         }
         let packer = LayerPacker(
-            content: content, snapshots: snapshots, index: index, compression: compression,
+            loader: loader, compression: compression,
             isForced: try input.flag("force-compression", default: false),
             usesOCITypes: usesOCITypes, keepsForeign: try input.flag("prefer-nondist-layers", default: false))
         let hasIndex = try input.hasIndex(kind)
@@ -107,7 +105,7 @@ package struct ImageWriter: Sendable {
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
             baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
-            baseHistory: base?.history ?? [], inlineCache: item.inlineCache ?? input.inlineCache(for: item))
+            baseHistory: base?.history ?? [], inlineCache: input.inlineCache(for: item))
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes
         let config = try store(
@@ -173,7 +171,6 @@ package struct ImageWriter: Sendable {
 
     private func fetch(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
         if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) { return }
-        let loader = ImageLoader(content: content, snapshots: snapshots, index: index)
         var failure: (any Error)?
         var wanted = blob
         for origin in origins {

@@ -39,8 +39,6 @@ struct OCIExporter: Exporter {
 }
 
 extension ImageWriter {
-    private static let pieceBytes = 1 << 20
-
     /// Writes the image as a tar archive in OCI layout; for `.docker` with the `manifest.json` that `docker load` reads.
     func exportArchive(
         _ image: AssembledImage, kind: ExporterType, to sink: any ByteSink
@@ -67,12 +65,7 @@ extension ImageWriter {
             let reader = try content.reader(of: blob.digest)
             let name = (kind == "index" ? "manifest" : kind) + "-" + blob.digest.description
             try await store.write(blob.digest, size: blob.size, name: name) { sink in
-                var offset: Int64 = 0
-                while offset < reader.size {
-                    let piece = try reader.bytes(at: offset, count: Self.pieceBytes)
-                    try await sink.write(piece)
-                    offset += Int64(piece.count)
-                }
+                try await reader.forEachPiece { try await sink.write($0) }
             }
         }
     }
@@ -81,9 +74,7 @@ extension ImageWriter {
     ///
     /// - Throws: `ExportError.missingBlob` when no peer and no registry has one; `assemble` packs its layer again.
     func requireAll(_ image: AssembledImage) async throws {
-        let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in
-            all.merge(part.origins) { first, _ in first }
-        }
+        let origins = image.origins
         _ = try await ImageLoader.parallel(image.blobs.map(\.descriptor)) { blob in
             try await require(blob, origins: origins[blob.digest] ?? [])
         }
@@ -92,12 +83,7 @@ extension ImageWriter {
     private func send(_ blob: Descriptor, to sink: any ByteSink) async throws {
         let reader = try content.reader(of: blob.digest)
         try await sink.write(Self.header("blobs/sha256/\(blob.digest.hex)", .file, mode: 0o444, size: reader.size))
-        var offset: Int64 = 0
-        while offset < reader.size {
-            let piece = try reader.bytes(at: offset, count: Self.pieceBytes)
-            try await sink.write(piece)
-            offset += Int64(piece.count)
-        }
+        try await reader.forEachPiece { try await sink.write($0) }
         let padding = TarWriter.padding(reader.size)
         if !padding.isEmpty { try await sink.write(padding) }
     }

@@ -22,9 +22,7 @@ struct LayerPacker: Sendable {
     /// How manifests say that a layer's files are no newer than a time (util/converter of BuildKit v0.33).
     static let epochAnnotation = "buildkit/rewritten-timestamp"
 
-    let content: ContentStore
-    let snapshots: SnapshotStore
-    let index: LayerBlobIndex
+    let loader: ImageLoader
     let compression: LayerCompression
     /// Pack base layers anew when they are compressed otherwise.
     let isForced: Bool
@@ -48,18 +46,18 @@ struct LayerPacker: Sendable {
     private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> Packed {
         if epoch == nil, let blob = layer.blob, let diffID = layer.diffID, isKept(blob),
             // Blobs of caches without a registry may be gone by now.
-            content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
+            loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
         {
             return Packed(
                 blob: withTypeOfImage(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
                 created: try created(layer))
         }
         var made: LayerBlobIndex.Packed
-        if let known = index.packed(layer.id, compression, epoch: epoch), content.contains(known.blob.digest) {
+        if let known = loader.index.packed(layer.id, compression, epoch: epoch), loader.content.contains(known.blob.digest) {
             made = known
         } else {
             made = try await BlockingThread.run { try archive(layer.id, epoch) }
-            try index.remember(made, for: layer.id, compression, epoch: epoch)
+            try loader.index.remember(made, for: layer.id, compression, epoch: epoch)
         }
         made.blob = withTypeOfImage(made.blob)
         if let epoch {
@@ -73,9 +71,9 @@ struct LayerPacker: Sendable {
     }
 
     private func archive(_ layer: Digest, _ epoch: Int64?) throws -> LayerBlobIndex.Packed {
-        let writer = try content.ingest()
+        let writer = try loader.content.ingest()
         defer { writer.abort() }
-        let archives = LayerArchives(of: snapshots)
+        let archives = LayerArchives(of: loader.snapshots)
         let diffID: Digest
         var annotations: [String: String]?
         if compression.algorithm == .estargz {
@@ -123,7 +121,7 @@ struct LayerPacker: Sendable {
     private func created(_ layer: LayerDescriptor) throws -> String {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         var newest = FileTime()
-        for entry in try snapshots.manifest(of: layer.id).entries where !entry.isWhiteout && entry.modified > newest {
+        for entry in try loader.snapshots.manifest(of: layer.id).entries where !entry.isWhiteout && entry.modified > newest {
             newest = entry.modified
         }
         return Timestamp(seconds: newest.seconds, nanoseconds: newest.nanoseconds).rfc3339

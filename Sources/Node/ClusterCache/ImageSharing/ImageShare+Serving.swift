@@ -134,11 +134,11 @@ extension ImageShare {
 private struct AskersCredentials: CredentialSource {
     let stream: any PeerStream
 
-    func login(forHost host: String) async throws -> RegistryLogin? {
+    func login(forHost host: String) async throws -> RegistryCredentials? {
         guard case .login(let login) = try await reply(to: .wantLogin(host: host)) else {
             throw ShareError.malformed("no login when it was asked for one")
         }
-        return login.map { RegistryLogin(username: $0.username, secret: $0.secret) }
+        return login.map { RegistryCredentials(username: $0.username, secret: $0.secret) }
     }
 
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {

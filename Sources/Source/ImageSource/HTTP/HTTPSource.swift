@@ -12,8 +12,6 @@ internal import Tasks
 package final class HTTPSource: Sendable {
     /// Some servers let only known builders in, or log them: clients of BuildKit look for its name.
     private static let userAgent = "peerbuild (like buildkit/v0)"
-    /// Bytes of a file in memory while it is hashed.
-    private static let hashedAtOnceMax = 1 << 20
 
     private let client: HTTPClient
     private let limits: HTTPLimits
@@ -83,12 +81,9 @@ package final class HTTPSource: Sendable {
         let reader = try content.reader(of: file.digest)
         return try await BlockingThread.runPooled {
             var hasher = SuffixedHasher(request)
-            var offset: Int64 = 0
-            while offset < reader.size {
-                let piece = try reader.bytes(at: offset, count: Self.hashedAtOnceMax)
-                guard !piece.isEmpty else { break }
-                piece.withUnsafeBytes { hasher.update($0) }
-                offset += Int64(piece.count)
+            try reader.scan { piece in
+                hasher.update(piece)
+                return true
             }
             return hasher.finish()
         }

@@ -36,6 +36,11 @@ package struct ImageLoader: Sendable {
         var config: [UInt8]
     }
 
+    /// A descriptor for an index or manifest of which only the digest is known; the size is the upper bound.
+    static func root(_ digest: Digest) -> Descriptor {
+        Descriptor(mediaType: MediaType.ociIndex, digest: digest, size: Int64(documentBytesMax))
+    }
+
     static func isManifest(_ mediaType: String) -> Bool { isIndex(mediaType) || isSingleManifest(mediaType) }
 
     private static func isIndex(_ type: String) -> Bool { type == MediaType.ociIndex || type == MediaType.dockerIndex }
@@ -247,7 +252,7 @@ package struct ImageLoader: Sendable {
         let span = Span.begin("extract", ["digest": "\(blob.digest)"])
         defer { span?.end() }
         let reader = try content.reader(of: blob.digest)
-        var layer: LayerDescriptor
+        let layer: LayerDescriptor
         do {
             layer = try await LayerArchives(of: snapshots).importLayer(tar: reader, over: chain, diffID: diffID)
         } catch {
@@ -257,8 +262,6 @@ package struct ImageLoader: Sendable {
             let fresh = try content.reader(of: blob.digest)
             layer = try await LayerArchives(of: snapshots).importLayer(tar: fresh, over: chain, diffID: diffID)
         }
-        layer.diffID = diffID
-        layer.blob = nil
         progress(id, "extracting", 0, 0, true)
         return layer
     }

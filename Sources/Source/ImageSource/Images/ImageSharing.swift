@@ -68,12 +68,6 @@ struct SharedBlobs: BlobProvider {
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
         try await sharing.bring(descriptor, from: source)
-        let reader = try loader.content.reader(of: descriptor.digest)
-        var position: Int64 = 0
-        while position < reader.size {
-            let bytes = try reader.bytes(at: position, count: 1 << 20)
-            position += Int64(bytes.count)
-            try await piece(bytes)
-        }
+        try await loader.content.reader(of: descriptor.digest).forEachPiece(piece)
     }
 }

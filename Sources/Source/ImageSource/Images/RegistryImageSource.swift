@@ -1,8 +1,7 @@
 package import ClusterModel
 internal import ContentStore
-internal import Foundation
-package import OCI
 package import Interfaces
+package import OCI
 package import Registry
 internal import Telemetry
 
@@ -40,11 +39,7 @@ package final class RegistryImageSource: Sendable {
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider)
-            var image = ResolvedImage(
-                digest: root.digest, platformManifestDigest: loaded.manifestDigest, mediaType: root.mediaType,
-                config: loaded.config)
-            image.warning = warning
-            return image
+            return ResolvedImage(digest: root.digest, config: loaded.config, warning: warning)
         }
     }
 
@@ -110,7 +105,7 @@ package final class RegistryImageSource: Sendable {
         let root: Descriptor
         var warning: String?
         if isAdmitted, let digest = reference.digest {
-            root = try await document(digest, access)
+            root = ImageLoader.root(digest)
         } else {
             (root, warning) = try await self.root(.standard, access)
         }
@@ -156,11 +151,8 @@ package final class RegistryImageSource: Sendable {
         let blobs = RegistryBlobs(repository)
         let source = SharedSource(
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
-        guard let sharing else {
-            return Access(repository: repository, provider: blobs, source: source, credentials: credentials)
-        }
-        let shared = SharedBlobs(base: blobs, source: source, sharing: sharing, loader: loader)
-        return Access(repository: repository, provider: shared, source: source, credentials: credentials)
+        let shared = sharing.map { SharedBlobs(base: blobs, source: source, sharing: $0, loader: loader) }
+        return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
     }
 
     /// What the reference names, and a warning when that is not the registry's present word.
@@ -209,24 +201,5 @@ package final class RegistryImageSource: Sendable {
             "\(reference.familiar): \(error.reason); using \(known.descriptor.digest), "
             + "to which \(known.node) resolved it \(minutes) min ago"
         return (known.descriptor, warning)
-    }
-
-    /// The manifest or index with that digest, from here, from a peer, or from the registry.
-    private func document(_ digest: Digest, _ access: Access) async throws -> Descriptor {
-        if try await !loader.content.hasIntact(digest) {
-            // Whatever document it is, its digest is enough to have it.
-            let unknown = Descriptor(
-                mediaType: MediaType.ociIndex, digest: digest, size: Int64(ImageLoader.documentBytesMax))
-            let bytes = try await access.provider.document(unknown, bytesMax: ImageLoader.documentBytesMax)
-            try loader.content.put(bytes, expected: digest)
-        }
-        let bytes = try loader.content.read(digest, maximum: Int64(ImageLoader.documentBytesMax))
-        return Descriptor(mediaType: Self.mediaType(of: bytes), digest: digest, size: Int64(bytes.count))
-    }
-
-    private static func mediaType(of manifest: [UInt8]) -> String {
-        struct Typed: Decodable { var mediaType: String? }
-        let decoded = try? JSONDecoder().decode(Typed.self, from: Data(manifest))
-        return decoded?.mediaType ?? MediaType.ociManifest
     }
 }

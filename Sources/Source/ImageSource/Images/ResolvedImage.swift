@@ -4,20 +4,10 @@ package import OCI
 package struct ResolvedImage: Sendable, Hashable {
     /// Digest of what the reference names: an index, or a manifest.
     package var digest: Digest
-    /// Digest of the manifest for the platform; equal to `digest` when there is no index.
-    package var platformManifestDigest: Digest
-    package var mediaType: String
     /// The image config JSON, byte for byte.
     package var config: [UInt8]
     /// Why this may not be what the registry would say now; nil when the registry said it, or the name is a digest.
     package var warning: String?
-
-    package init(digest: Digest, platformManifestDigest: Digest, mediaType: String, config: [UInt8]) {
-        self.digest = digest
-        self.platformManifestDigest = platformManifestDigest
-        self.mediaType = mediaType
-        self.config = config
-    }
 }
 
 /// The attribute `image.resolvemode`: whether what is known locally may answer.

@@ -9,9 +9,8 @@ package struct SessionCredentials: CredentialSource {
 
     package var session: (any AnyObject & Sendable)? { services }
 
-    package func login(forHost host: String) async throws -> RegistryLogin? {
-        guard let found = try await services?.credentials(forHost: host) else { return nil }
-        return RegistryLogin(username: found.username, secret: found.secret)
+    package func login(forHost host: String) async throws -> RegistryCredentials? {
+        try await services?.credentials(forHost: host)
     }
 
     /// Asks the client's session.

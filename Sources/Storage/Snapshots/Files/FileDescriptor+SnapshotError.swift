@@ -41,9 +41,55 @@ extension FileDescriptor {
         guard disk.sync(number) == 0 else { throw .last("fsync", path) }
     }
 
-    /// Writes all of `bytes` at the cursor.
-    func write(_ bytes: UnsafeRawBufferPointer, _ path: @autoclosure () -> String) throws(SnapshotError) {
-        do throws(SystemError) { try writeAll(bytes, name: path()) } catch { throw SnapshotError(error) }
+    /// Creates or replaces a file of the store.
+    @discardableResult
+    static func create(_ path: String, content: [UInt8]) throws(SnapshotError) -> FileDescriptor {
+        let file = try file(path, O_RDWR | O_CREAT | O_TRUNC, mode: 0o600)
+        do throws(SystemError) { try file.writeAll(content, name: path) } catch { throw SnapshotError(error) }
+        return file
+    }
+
+    /// Writes all of `bytes` at `offset`.
+    func write(
+        _ bytes: UnsafeRawBufferPointer, at offset: Int64, _ path: @autoclosure () -> String
+    ) throws(SnapshotError) {
+        var done = 0
+        while done < bytes.count {
+            let count = pwrite(number, bytes.baseAddress?.advanced(by: done), bytes.count - done, off_t(offset) + done)
+            if count < 0, errno == EINTR { continue }
+            guard count >= 0 else { throw .last("pwrite", path()) }
+            done += count
+        }
+    }
+
+    /// Like `write`, but skips aligned 64 KiB blocks of zeros, which become holes.
+    ///
+    /// Smaller holes would split a file with scattered zeros into many extents.
+    func writeSparse(
+        _ bytes: UnsafeRawBufferPointer, at offset: Int64, _ path: @autoclosure () -> String
+    ) throws(SnapshotError) {
+        let unit: Int64 = 64 << 10
+        var done = 0
+        while done < bytes.count {
+            let start = offset + Int64(done)
+            let count = min(bytes.count - done, Int(unit - start % unit))
+            let piece = UnsafeRawBufferPointer(rebasing: bytes[done..<done + count])
+            if Int64(count) < unit || !piece.isAllZeros { try write(piece, at: start, path()) }
+            done += count
+        }
+    }
+
+    /// Fills `buffer` from `offset`; returns false if the file ends first.
+    func fill(
+        _ buffer: UnsafeMutableRawBufferPointer, at offset: Int64, _ path: @autoclosure () -> String
+    ) throws(SnapshotError) -> Bool {
+        var done = 0
+        while done < buffer.count {
+            let count = try read(into: .init(rebasing: buffer[done...]), at: offset + Int64(done), path())
+            guard count > 0 else { return false }
+            done += count
+        }
+        return true
     }
 
     /// Reads up to `buffer.count` bytes at `offset`; 0 at the end.
@@ -71,4 +117,12 @@ func makeDirectory(_ path: String, mode: mode_t = 0o700) throws(SnapshotError) {
 /// Makes the names in a directory durable.
 func syncDirectory(_ path: String, _ disk: DiskCalls) throws(SnapshotError) {
     try FileDescriptor.directory(path).sync(path, disk)
+}
+
+extension UnsafeRawBufferPointer {
+    var isAllZeros: Bool {
+        guard let base = baseAddress, !isEmpty else { return true }
+        // All bytes are zero if the first is and each equals its successor.
+        return self[0] == 0 && memcmp(base, base + 1, count - 1) == 0
+    }
 }

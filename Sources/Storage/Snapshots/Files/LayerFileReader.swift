@@ -80,8 +80,7 @@ final class LayerFileReader {
             let data = try FileContent.nextData(of: file.number, from: position, size: range.upperBound, path)
             for start in stride(from: data.lowerBound, to: data.upperBound, by: buffer.count) {
                 let bytes = try fill(Int(min(Int64(buffer.count), data.upperBound - start)), at: start, of: file, path)
-                // All bytes are zero if the first is and each equals its successor.
-                guard let base = bytes.baseAddress, bytes[0] == 0, memcmp(base, base + 1, bytes.count - 1) == 0 else {
+                guard bytes.isAllZeros else {
                     throw .corruptLayer(layer, "\(display(path)): \(LayerDamage.Kind.hole.rawValue)")
                 }
             }
@@ -92,18 +91,11 @@ final class LayerFileReader {
     private func fill(
         _ length: Int, at offset: Int64, of file: FileDescriptor, _ path: [UInt8]
     ) throws(SnapshotError) -> UnsafeRawBufferPointer {
-        var done = 0
-        while done < length {
-            let rest = UnsafeMutableRawBufferPointer(
-                start: buffer.baseAddress?.advanced(by: done), count: length - done)
-            let count: Int
-            do { count = try file.read(into: rest, at: offset + Int64(done), display(path)) } catch {
-                throw Self.asDamage(error, of: layer)
-            }
-            guard count > 0 else { throw .corruptLayer(layer, "\(display(path)) is too short") }
-            done += count
-        }
-        return UnsafeRawBufferPointer(start: buffer.baseAddress, count: length)
+        let bytes = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: length)
+        let isFilled: Bool
+        do { isFilled = try file.fill(bytes, at: offset, display(path)) } catch { throw Self.asDamage(error, of: layer) }
+        guard isFilled else { throw .corruptLayer(layer, "\(display(path)) is too short") }
+        return UnsafeRawBufferPointer(bytes)
     }
 }
 

@@ -119,7 +119,7 @@ struct DirectoryPatch {
 }
 
 extension LayerEntry {
-    fileprivate var linkTarget: [UInt8]? {
+    var linkTarget: [UInt8]? {
         if case .hardlink(let target) = kind { target } else { nil }
     }
 }

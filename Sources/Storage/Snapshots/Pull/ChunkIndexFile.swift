@@ -41,11 +41,7 @@ enum ChunkIndexFile {
                 raw.storeBytes(of: record.offset.littleEndian, toByteOffset: start + 16, as: UInt64.self)
             }
         }
-        let file = try FileDescriptor.file(path, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let written = bytes.withUnsafeBytes { raw in
-            Result { () throws(SnapshotError) in try file.write(raw, path) }
-        }
-        try written.get()
+        try FileDescriptor.create(path, content: bytes)
     }
 
     /// Calls `found` for each of `keys`, which are sorted, that the index at `path` has.

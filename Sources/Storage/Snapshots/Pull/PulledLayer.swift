@@ -100,14 +100,7 @@ final class PulledLayer: Sendable {
             let data = try FileContent.nextData(of: file.number, from: offset, size: size, entry.path)
             guard data.lowerBound < offset + Int64(bytes.count) else { return false }
         }
-        var done = 0
-        while done < bytes.count {
-            let rest = UnsafeMutableRawBufferPointer(rebasing: bytes[done...])
-            let count = try file.read(into: rest, at: offset + Int64(done), entry.displayPath)
-            guard count > 0 else { return false }
-            done += count
-        }
-        return true
+        return try file.fill(bytes, at: offset, entry.displayPath)
     }
 
     // MARK: Storing
@@ -229,15 +222,7 @@ private struct ChunkWriter: ~Copyable {
         _ bytes: UnsafeRawBufferPointer, at place: ChunkTable.Place, _ offset: Int64
     ) throws(SnapshotError) {
         let file = try open(place.entry)
-        var done = 0
-        while done < bytes.count {
-            let count = pwrite(
-                file.number, bytes.baseAddress?.advanced(by: done), bytes.count - done,
-                off_t(place.offset + offset) + done)
-            if count < 0, errno == EINTR { continue }
-            guard count >= 0 else { throw .last("pwrite", manifest.entries[place.entry].displayPath) }
-            done += count
-        }
+        try file.write(bytes, at: place.offset + offset, manifest.entries[place.entry].displayPath)
     }
 
     /// The chunk at `place` is written and right; returns whether its file is whole now, metadata included.

@@ -90,7 +90,6 @@ enum FileContent {
     ) throws(SnapshotError) {
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: bufferBytes, alignment: 4_096)
         defer { buffer.deallocate() }
-        var writer = SparseWriter()
         var position = range.lowerBound
         while position < range.upperBound {
             let wanted = Int(min(Int64(buffer.count), range.upperBound - position))
@@ -98,7 +97,7 @@ enum FileContent {
             let count = try source.read(into: rest, at: position, display(path))
             guard count > 0 else { throw .unsupported(path: display(path), "it became shorter while being read") }
             let piece = UnsafeRawBufferPointer(rebasing: rest[..<count])
-            try writer.write(piece, at: position, to: target.number, display(path))
+            try target.writeSparse(piece, at: position, display(path))
             position += Int64(count)
         }
     }

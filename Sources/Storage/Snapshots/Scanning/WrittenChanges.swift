@@ -87,10 +87,7 @@ struct WrittenChanges: ~Copyable {
         guard !lowers.isEmpty else { return }
         // Children are after their parents in path order.
         entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
-        let linked = Set(
-            entries.compactMap { entry -> [UInt8]? in
-                if case .hardlink(let target) = entry.kind { target } else { nil }
-            })
+        let linked = Set(entries.compactMap(\.linkTarget))
         var children: [ArraySlice<UInt8>: Int] = [:]
         // In a directory that is new nothing can be as it was.
         var merged: Set<ArraySlice<UInt8>> = [[]]

@@ -5,14 +5,12 @@ internal import Transfer
 
 /// Reads chunks of a committed layer, best in the layer's order: neighbours share open files and reads.
 struct ChunkReader: ~Copyable {
-    private let layer: Digest
     private let manifest: LayerManifest
     private let root: FileDescriptor
     private var file: (entry: Int, descriptor: FileDescriptor)?
     private var parent: (path: ArraySlice<UInt8>, directory: FileDescriptor)?
 
     init(_ manifest: LayerManifest, at path: String) throws(SnapshotError) {
-        layer = manifest.id
         self.manifest = manifest
         root = try FileDescriptor.directory(path)
     }
@@ -24,13 +22,8 @@ struct ChunkReader: ~Copyable {
         into buffer: UnsafeMutableRawBufferPointer, from place: ChunkTable.Place
     ) throws(SnapshotError) {
         let file = try open(place.entry)
-        var done = 0
-        while done < buffer.count {
-            let rest = UnsafeMutableRawBufferPointer(rebasing: buffer[done...])
-            let entry = manifest.entries[place.entry]
-            let count = try file.read(into: rest, at: place.offset + Int64(done), entry.displayPath)
-            guard count > 0 else { throw .corruptLayer(layer, "\(entry.displayPath) is too short") }
-            done += count
+        guard try file.fill(buffer, at: place.offset, manifest.entries[place.entry].displayPath) else {
+            throw .corruptLayer(manifest.id, "\(manifest.entries[place.entry].displayPath) is too short")
         }
     }
 

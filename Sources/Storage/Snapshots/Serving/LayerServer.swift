@@ -59,27 +59,12 @@ package struct LayerServer: Sendable {
                 defer { handoff.finish() }
                 while let bytes = try await stream.receive() {
                     heard(.answer)
-                    switch try TransferMessage(decoding: bytes) {
-                    case .askManifest:
-                        for message in try await BlockingThread.runPooled({ try packer.manifestMessages() }) {
-                            guard try await handoff.send(message) else { return }
-                        }
-                        // While the puller reads it.
-                        try await BlockingThread.runPooled { try packer.prepare() }
-                    case .want(let request, let ranges):
-                        let pack = try await BlockingThread.runPooled { try packer.pack(request, ranges) }
-                        guard try await handoff.send(pack) else { return }
-                    case .askOutline(let request, let ranges):
-                        let outline = try await BlockingThread.runPooled { try packer.outline(request, ranges) }
-                        guard try await handoff.send(outline) else { return }
-                    case .wantPieces(let request, let ranges, let pieces):
-                        let pack = try await BlockingThread.runPooled { try packer.pieces(request, ranges, pieces) }
-                        guard try await handoff.send(pack) else { return }
-                    case .wantPatch(let request, let ranges, let base):
-                        let pack = try await BlockingThread.runPooled { try packer.patch(request, ranges, base) }
-                        guard try await handoff.send(pack) else { return }
-                    default: throw TransferError.unexpectedMessage("a message that only holders send")
+                    let request = try TransferMessage(decoding: bytes)
+                    for reply in try await BlockingThread.runPooled({ try packer.replies(to: request) }) {
+                        guard try await handoff.send(reply) else { return }
                     }
+                    // The chunk table is built while the puller decodes the manifest.
+                    if case .askManifest = request { try await BlockingThread.runPooled { try packer.prepare() } }
                 }
             }
             group.addTask {

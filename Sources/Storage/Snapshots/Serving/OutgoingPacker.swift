@@ -27,6 +27,17 @@ final class OutgoingPacker: Sendable {
         self.store = store
     }
 
+    func replies(to message: TransferMessage) throws -> [Outgoing] {
+        switch message {
+        case .askManifest: try manifestMessages()
+        case .want(let request, let ranges): [try pack(request, ranges)]
+        case .askOutline(let request, let ranges): [try outline(request, ranges)]
+        case .wantPieces(let request, let ranges, let wanted): [try pieces(request, ranges, wanted)]
+        case .wantPatch(let request, let ranges, let base): [try patch(request, ranges, base)]
+        default: throw TransferError.unexpectedMessage("a message that only holders send")
+        }
+    }
+
     /// The manifest as it is on disk: the puller decodes it while this side does.
     func manifestMessages() throws -> [Outgoing] {
         guard let encoded = try store.directory(of: id).encodedManifest(of: id) else {

@@ -18,13 +18,7 @@ struct CrashCleanup {
         for mount in try OverlayMount.mounts(below: root) { try OverlayMount.unmount(mount) }
         for name in ["layers", "work", "staging", "trash", "pulls"] { try makeDirectory(root + "/" + name) }
         let dropped = try dropOtherFormats()
-        for name in ["work", "staging", "trash"] {
-            let path = root + "/" + name
-            for child in try FileDescriptor.directory(path).names(path) {
-                let failure = FileTree.remove(path + "/" + String(decoding: child, as: UTF8.self))
-                if let failure { throw SnapshotError(failure) }
-            }
-        }
+        for name in ["work", "staging", "trash"] { try empty(name) }
         // Nobody looks for what has no layer's name. A layer that was half deleted by hand gives way when it is made anew.
         let layers = root + "/layers"
         for child in try FileDescriptor.directory(layers).names(layers) {
@@ -45,28 +39,23 @@ struct CrashCleanup {
     /// Layers are named by digests of their manifests, so that those of another format are never asked for again.
     private func dropOtherFormats() throws(SnapshotError) -> Int {
         let path = root + "/format"
-        let format = "\(LayerManifest.formatVersion)\n"
-        if let known = try? FileDescriptor.file(path, O_RDONLY) {
-            let bytes = UnsafeMutableRawBufferPointer.allocate(byteCount: 16, alignment: 1)
-            defer { bytes.deallocate() }
-            let count = try known.read(into: bytes, at: 0, path)
-            if String(decoding: bytes.prefix(count), as: UTF8.self) == format { return 0 }
-        }
-        var dropped = 0
-        for name in ["layers", "pulls"] {
-            let directory = root + "/" + name
-            for child in try FileDescriptor.directory(directory).names(directory) {
-                let failure = FileTree.remove(directory + "/" + String(decoding: child, as: UTF8.self))
-                if let failure { throw SnapshotError(failure) }
-                if name == "layers" { dropped += 1 }
-            }
-        }
-        let file = try FileDescriptor.file(path, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let written = Array(format.utf8).withUnsafeBytes { bytes in
-            Result { () throws(SnapshotError) in try file.write(bytes, path) }
-        }
-        try written.get()
-        try file.sync(path, disk)
+        let format = Array("\(LayerManifest.formatVersion)\n".utf8)
+        if try readFile(path) == format { return 0 }
+        let dropped = try empty("layers")
+        try empty("pulls")
+        try FileDescriptor.create(path, content: format).sync(path, disk)
         return dropped
+    }
+
+    /// Removes everything in a directory of the store; returns the number of entries.
+    @discardableResult
+    private func empty(_ name: String) throws(SnapshotError) -> Int {
+        let path = root + "/" + name
+        let children = try FileDescriptor.directory(path).names(path)
+        for child in children {
+            let failure = FileTree.remove(path + "/" + String(decoding: child, as: UTF8.self))
+            if let failure { throw SnapshotError(failure) }
+        }
+        return children.count
     }
 }

@@ -30,11 +30,7 @@ struct LayerDirectory: Sendable, Hashable {
     }
 
     func write(_ manifest: LayerManifest) throws(SnapshotError) {
-        let file = try FileDescriptor.file(manifestPath, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let written = manifest.encoded().withUnsafeBytes { bytes in
-            Result { () throws(SnapshotError) in try file.write(bytes, manifestPath) }
-        }
-        try written.get()
+        try FileDescriptor.create(manifestPath, content: manifest.encoded())
     }
 
     // MARK: Durability
@@ -77,12 +73,7 @@ struct LayerDirectory: Sendable, Hashable {
 
     /// Says durably that the layer is not on the disk yet.
     func markUnsynced(_ disk: DiskCalls) throws(SnapshotError) {
-        let file = try FileDescriptor.file(markPath, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let written = (Self.bootID() ?? []).withUnsafeBytes { bytes in
-            Result { () throws(SnapshotError) in try file.write(bytes, markPath) }
-        }
-        try written.get()
-        try file.sync(markPath, disk)
+        try FileDescriptor.create(markPath, content: Self.bootID() ?? []).sync(markPath, disk)
         try syncDirectory(path, disk)
     }
 
@@ -104,11 +95,9 @@ struct LayerDirectory: Sendable, Hashable {
     }
 
     private static func bootID() -> [UInt8]? {
-        guard let file = try? FileDescriptor.file("/proc/sys/kernel/random/boot_id", O_RDONLY) else { return nil }
-        let bytes = UnsafeMutableRawBufferPointer.allocate(byteCount: 64, alignment: 1)
-        defer { bytes.deallocate() }
-        guard let count = try? file.read(into: bytes, at: 0, "boot_id"), count > 0 else { return nil }
-        return Array(bytes[..<count])
+        let file = try? FileDescriptor.file("/proc/sys/kernel/random/boot_id", O_RDONLY)
+        guard let id = try? file?.readAll(bytesMax: 64, name: "boot_id"), !id.isEmpty else { return nil }
+        return id
     }
 }
 
@@ -122,18 +111,9 @@ func readFile(_ path: String) throws(SnapshotError) -> [UInt8]? {
     var status = stat()
     guard fstat(file.number, &status) == 0 else { throw .last("fstat", path) }
     var bytes = [UInt8](repeating: 0, count: Int(status.st_size))
-    var position = 0
-    while position < bytes.count {
-        let start = position
-        let total = bytes.count
-        let result = bytes.withUnsafeMutableBytes { raw in
-            Result { () throws(SnapshotError) in
-                try file.read(into: UnsafeMutableRawBufferPointer(rebasing: raw[start..<total]), at: Int64(start), path)
-            }
-        }
-        let count = try result.get()
-        guard count > 0 else { break }
-        position += count
+    let result = bytes.withUnsafeMutableBytes { raw in
+        Result { () throws(SnapshotError) in try file.fill(raw, at: 0, path) }
     }
+    _ = try result.get()
     return bytes
 }

@@ -23,10 +23,8 @@ extension SnapshotStore {
         isStopped: @escaping @Sendable () -> Bool
     ) throws -> LayerDescriptor {
         try withScratchDirectory { scratch in
-            let (index, file) = (
-                replica.encodedIndex, try FileDescriptor.file(scratch + "/index", O_RDWR | O_CREAT, mode: 0o600)
-            )
-            try index.withUnsafeBytes { try file.write($0, scratch) }
+            let index = replica.encodedIndex
+            let file = try FileDescriptor.create(scratch + "/index", content: index)
             let content = try FileContent.chunked(file, size: Int64(index.count), MountReplica.indexName)
             let entry = LayerEntry(
                 path: MountReplica.indexName, mode: 0o600, kind: .file(size: Int64(index.count), content: content))

@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 internal import Files
 internal import Glibc
 internal import OCI
@@ -77,7 +77,8 @@ extension SnapshotStore {
                 try builder.link(parent, entry.path, as: entry)
             } catch {
                 guard error.forbidsLink else { throw error }
-                try copy(entry, size: size, from: parent, to: &builder)
+                let from = try parent.file(beneath: name, O_RDONLY | O_NONBLOCK)
+                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
                 continue
             }
             var status = stat()
@@ -88,13 +89,13 @@ extension SnapshotStore {
         }
         return stamps
     }
+}
 
-    /// Copies a file's content into the layer that is being built.
-    func copy(
-        _ entry: LayerEntry, size: Int64, from parent: FileDescriptor, to builder: inout LayerMaterializer
-    ) throws(SnapshotError) {
-        let from = try parent.file(beneath: split(entry.path).name, O_RDONLY | O_NONBLOCK)
-        let to = try builder.makeFile(entry)
-        try FileContent.copy(from: from, to: to, size: size, entry.path)
-    }
+/// What `SnapshotStore.importDirectory` made.
+package struct DirectoryImport: Sendable {
+    package let layer: LayerDescriptor
+    /// Give it to the next import of the same directory: files that did not change are not read again then.
+    package let digests: FileDigests
+    /// Files whose content had to be read.
+    package let filesRead: Int
 }

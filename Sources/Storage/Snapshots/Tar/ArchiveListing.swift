@@ -14,14 +14,10 @@ enum ArchiveListing {
             left.path.lexicographicallyPrecedes(right.path) { ($0 == slash ? 0 : $0) < ($1 == slash ? 0 : $1) }
         }
         var firsts: [[UInt8]: [UInt8]] = [:]
-        let linked = Set(
-            entries.compactMap { entry -> [UInt8]? in
-                if case .hardlink(let target) = entry.kind { target } else { nil }
-            })
+        let linked = Set(entries.compactMap(\.linkTarget))
         for index in entries.indices {
             let path = entries[index].path
-            var group = path
-            if case .hardlink(let target) = entries[index].kind { group = target }
+            let group = entries[index].linkTarget ?? path
             guard linked.contains(group) else { continue }
             if let first = firsts[group] {
                 entries[index].kind = .hardlink(target: first)
@@ -50,4 +46,29 @@ enum ArchiveListing {
     }
 
     private static func whiteout(_ name: [UInt8]) -> TarEntry { TarEntry(name: name, kind: .file) }
+}
+
+extension TarEntry {
+    /// A layer's entry as the member called `name`; a whiteout is an empty file.
+    init(_ entry: LayerEntry, name: [UInt8]) {
+        self.init(name: name, kind: .file)
+        mode = entry.mode
+        (uid, gid) = (entry.uid, entry.gid)
+        modified = entry.modified
+        attributes = entry.attributes
+        switch entry.kind {
+        case .directory: kind = .directory
+        case .file(let bytes, _): size = bytes
+        case .hardlink(let target): (kind, linkName) = (.hardlink, target)
+        case .symlink(let target): (kind, linkName) = (.symlink, target)
+        case .characterDevice(let major, let minor):
+            kind = .characterDevice
+            (self.major, self.minor) = (major, minor)
+        case .blockDevice(let major, let minor):
+            kind = .blockDevice
+            (self.major, self.minor) = (major, minor)
+        case .fifo: kind = .fifo
+        case .whiteout: break
+        }
+    }
 }

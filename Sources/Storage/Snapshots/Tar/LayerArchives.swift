@@ -1,6 +1,6 @@
 package import Archive
 package import ClusterModel
-internal import ContentStore
+package import ContentStore
 internal import Dispatch
 internal import Files
 internal import Glibc
@@ -24,17 +24,16 @@ package struct LayerArchives: Sendable {
     ///   - chain: the layers below. Parents that the archive leaves out look as they do there, and hard links may name
     ///     files of it.
     ///   - diffID: digest of the uncompressed archive, when known: the import fails if it is another.
-    ///   - blob: what the layer is remembered to come from.
     /// - Returns: the layer, durable, with its `diffID`.
     /// - Throws: `ArchiveError` when the archive is bad or hostile, `SnapshotError` when the disk refuses.
     package func importLayer(
-        tar: any ByteSource, over chain: LayerChain = .scratch, diffID: Digest? = nil, blob: Descriptor? = nil
+        tar: any ByteSource, over chain: LayerChain = .scratch, diffID: Digest? = nil
     ) async throws -> LayerDescriptor {
-        try await BlockingThread.runPooled { try importTar(tar, over: chain, diffID: diffID, blob: blob) }
+        try await BlockingThread.runPooled { try importTar(tar, over: chain, diffID: diffID) }
     }
 
     private func importTar(
-        _ tar: any ByteSource, over chain: LayerChain, diffID: Digest?, blob: Descriptor?
+        _ tar: any ByteSource, over chain: LayerChain, diffID: Digest?
     ) throws -> LayerDescriptor {
         let pinned = chain.layers.map(\.id)
         try store.pin(pinned)
@@ -65,23 +64,23 @@ package struct LayerArchives: Sendable {
             try builder.finish()
             try store.seal(staging.layer, as: manifest, staging.writes)
         }
-        return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: actual, blob: blob)
+        return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: actual)
     }
 
     /// Writes a member's content to a file of its own, and cuts and hashes it on the way.
     private func write(_ member: TarEntry, from reader: inout TarReader, to path: String) throws -> ChunkedContent {
         let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
-        var writer = SparseWriter()
         var cutter = ContentCutter(size: member.size, hashRanges: store.checksums.recording(ContentCutter.hash))
         var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
             cutter.update(zeros: offset - position)
             cutter.update(piece)
-            try writer.write(piece, at: offset, to: file.number, path)
+            try file.writeSparse(piece, at: offset, path)
             position = offset + Int64(piece.count)
         }
         cutter.update(zeros: member.size - position)
-        try writer.finish(size: member.size, file.number, path)
+        // The file may end in a hole.
+        guard ftruncate(file.number, off_t(member.size)) == 0 else { throw SnapshotError.last("ftruncate", path) }
         return cutter.finish()
     }
 
@@ -121,3 +120,6 @@ package struct LayerArchives: Sendable {
         return hasher.finish()
     }
 }
+
+/// A blob is read through as the archive that it holds.
+extension BlobReader: ByteSource {}
