@@ -1,4 +1,5 @@
 internal import ContentStore
+internal import ImageSource
 internal import OCI
 internal import Snapshots
 

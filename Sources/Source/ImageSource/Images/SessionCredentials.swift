@@ -1,5 +1,5 @@
 package import Interfaces
-package import Registry
+internal import Registry
 
 /// Registry logins of the client whose build it is; anonymous when no client is behind it.
 package struct SessionCredentials: CredentialSource {
