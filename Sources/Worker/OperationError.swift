@@ -1,3 +1,4 @@
+package import ClusterModel
 package import Files
 
 /// Why an operation failed; the descriptions are the texts that clients of BuildKit know.
@@ -19,7 +20,7 @@ package enum OperationError: Error, Hashable, Sendable {
     case userNotFound(String)
     case groupNotFound(String)
     /// The operation needs an entitlement that the build does not have.
-    case entitlementMissing(String)
+    case entitlementMissing(Entitlement)
     /// The step needs a device that this node does not have; the text says which.
     case deviceMissing(String)
     /// This node is rootless and cannot do the operation as others do; the text says why and what helps.

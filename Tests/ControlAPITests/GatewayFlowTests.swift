@@ -245,7 +245,7 @@ struct GatewayFlowTests {
             let request = backend.builds[0].request
             #expect(request.exporters == [ExporterRequest(type: "image", attributes: ["name": "x"])])
             #expect(request.cacheImports == [CacheOption(type: "registry", attributes: [:])])
-            #expect(request.entitlements == ["network.host"])
+            #expect(request.identity.entitlements == ["network.host"])
         }
     }
 

@@ -70,7 +70,8 @@ extension ClusterMountTests {
         var context = OperationContext(
             log: { _, bytes in for to in [output, shown] { to.add(String(decoding: bytes, as: UTF8.self)) } },
             progress: { line, _, _, _, _ in shown.add("[\(line)]") })
-        (context.buildID, context.ignoresCache) = (build ?? UUID().uuidString, build != nil)
+        context.build = BuildIdentity(id: BuildID(build ?? UUID().uuidString))
+        context.ignoresCache = build != nil
         _ = try await node.steps.execute(op, platform: nil, resources: nil, inputs: [root], context: context)
         return output.text
     }

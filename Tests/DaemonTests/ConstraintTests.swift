@@ -16,11 +16,11 @@ import Worker
 struct ConstraintTests {
     /// Builds one step with n0 as the coordinator, and returns the name of the node that ran it.
     private func executor(
-        _ name: String, _ cluster: TestCluster, entitlements: Set<String> = [], constraint: String? = nil,
+        _ name: String, _ cluster: TestCluster, entitlements: Set<Entitlement> = [], constraint: String? = nil,
         _ change: (inout Pb_Op) -> Void = { _ in }
     ) async throws -> String? {
         var request = BuildRequest(reference: name, session: cluster.session("s"))
-        request.entitlements = entitlements
+        request.identity.entitlements = entitlements
         request.attributes["peerbuild.constraint"] = constraint
         let handle = try await cluster.nodes[0].builds.beginBuild(request)
         var graph = TestGraph()
@@ -65,13 +65,14 @@ struct ConstraintTests {
             (operation.exec.mounts[0].dest, operation.exec.mounts[0].input) = ("/", -1)
             operation.exec.security = .insecure
             let execution = StepRequest(
-                asker: "b", build: "b", coordinator: cluster.nodes[0].selfID, operation: operation, resources: nil,
+                requester: .build("b"), build: BuildIdentity(id: "b", entitlements: [.securityInsecure]),
+                coordinator: cluster.nodes[0].selfID, operation: operation, resources: nil,
                 name: "step",
-                key: CacheKey(Digest.of([1])), aliases: [], inputs: [], entitlements: ["security.insecure"],
+                key: CacheKey(Digest.of([1])), aliases: [], inputs: [],
                 session: nil, ignoresCache: false, priority: .local)
             let outcome = try await cluster.nodes[0].executing.executor.remote.execute(
                 execution, on: cluster.nodes[1].selfID,
-                StepRequest.Observer(started: {}, log: { _, _ in }, progress: { _, _, _, _, _ in }))
+                StepRequest.Observer(started: {}, log: { _, _ in }, progress: { _ in }))
             let capabilities: NodeCapabilities? = if case .rejected(let sent) = outcome { sent } else { nil }
             #expect(capabilities?.entitlements == ["network.host"], "\(outcome)")
         }
@@ -90,7 +91,7 @@ struct ConstraintTests {
     @Test func `a container on the coordinator does not get an entitlement that only a peer allows`() async throws {
         try await TestCluster.with(2, change: Self.allowEntitlements) { cluster in
             var request = BuildRequest(reference: "b", session: cluster.session("s"))
-            request.entitlements = ["network.host"]
+            request.identity.entitlements = ["network.host"]
             let handle = try await cluster.nodes[0].builds.beginBuild(request)
             let reference = try await handle.load(TestGraph.chain(["echo > /o"]))
             var root = Pb_Mount()

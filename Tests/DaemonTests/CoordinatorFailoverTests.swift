@@ -113,11 +113,11 @@ struct CoordinatorFailoverTests {
             for (number, node) in cluster.nodes[1...].enumerated() {
                 let path = "\(cluster.root)/brought\(number)"
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
-                await node.parts.copies.bring(directory, into: path) { _, _, _, _, _ in }
+                await node.parts.copies.bring(directory, into: path) { _ in }
                 #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
                 // Nobody has one of another directory.
                 try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
-                await node.parts.copies.bring(Digest.of([2]), into: path + "-other") { _, _, _, _, _ in }
+                await node.parts.copies.bring(Digest.of([2]), into: path + "-other") { _ in }
                 #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
             }
         }

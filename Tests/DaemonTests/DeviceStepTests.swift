@@ -20,7 +20,7 @@ struct DeviceStepTests {
 
     private func build(device: String, at coordinator: Node, _ cluster: TestCluster) async throws {
         var request = BuildRequest(reference: device, session: cluster.session("s"))
-        request.entitlements = ["device"]
+        request.identity.entitlements = ["device"]
         let handle = try await coordinator.builds.beginBuild(request)
         var graph = TestGraph()
         let directory = graph.directory()

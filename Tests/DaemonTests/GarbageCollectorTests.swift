@@ -67,7 +67,7 @@ struct GarbageCollectorTests {
         #expect(await keeper.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
         let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
         #expect(await !keeper.isForWantOfRoom(exceeded))
-        _ = try? await keeper.makingRoom({ _, _, _, _, _ in }) { () throws -> Void in
+        _ = try? await keeper.makingRoom({ _ in }) { () throws -> Void in
             throw OperationError.diskFull(arguments: [], code: 1, path: "/root", bytesFree: 0)
         }
         #expect(disk.names == ["1", "2"])
@@ -88,7 +88,7 @@ struct GarbageCollectorTests {
     private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
         let keeper = await disk.keeper()
         var count = 0
-        let isDone: Void? = try? await keeper.makingRoom({ _, _, _, _, _ in }) {
+        let isDone: Void? = try? await keeper.makingRoom({ _ in }) {
             count += 1
             if count <= failures { throw SnapshotError.diskFull(path: "/root") }
         }

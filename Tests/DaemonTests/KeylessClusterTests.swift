@@ -33,7 +33,7 @@ struct KeylessClusterTests {
             let (near, far) = MemoryStream.pair()
             try await near.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
-                    $0.build = "b"
+                    $0.requester.build = "b"
                     $0.ask = ask
                 })
             try await service.serve(far)

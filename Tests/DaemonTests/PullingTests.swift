@@ -193,7 +193,7 @@ struct PullingTests {
             let request = ImagePush.Request(
                 build: "b", items: [item], attributes: [:], metadata: [:], isMultiPlatform: false,
                 session: nil)
-            let outcome = try await push.run(request) { _, _, _, _, _ in }
+            let outcome = try await push.run(request) { _ in }
             #expect(outcome.response["containerimage.digest"] != nil)
             #expect(dialer.count(of: .layer) >= 2)
             let store = puller.parts.snapshots
@@ -217,7 +217,7 @@ struct PullingTests {
             let session = cluster.session("s")
             let build = Build(BuildRequest(reference: "b", session: session), node: watched) { _ in }
             await parts.solver.begin(
-                "b", SolverShell.Client(session: session, entitlements: [], progress: build.progress))
+                SolverShell.Client(identity: BuildIdentity(id: "b"), session: session, progress: build.progress))
             let reference = try await build.load(try TestGraph.chain(["echo 1 > /1", "echo 2 > /2"]))
             let text = try await build.readFile(reference, path: "/1", range: nil)
             #expect(String(decoding: text, as: UTF8.self) == "1\n")
@@ -227,7 +227,7 @@ struct PullingTests {
     }
 
     private static let noObserver = StepRequest.Observer(
-        started: {}, log: { _, _ in }, progress: { _, _, _, _, _ in })
+        started: {}, log: { _, _ in }, progress: { _ in })
 
     /// A step that needs all of a tree.
     private static func makeDirectory(in tree: Assignment.Input, coordinator: PeerID) -> StepRequest {
@@ -244,8 +244,8 @@ struct PullingTests {
             }
         ]
         return StepRequest(
-            asker: "b", build: "b", coordinator: coordinator, operation: operation, resources: nil, name: "mkdir /made",
-            key: CacheKey(Digest.of(Array("mkdir".utf8))), aliases: [], inputs: [tree], entitlements: [], session: nil,
+            requester: .build("b"), build: BuildIdentity(id: "b"), coordinator: coordinator, operation: operation, resources: nil, name: "mkdir /made",
+            key: CacheKey(Digest.of(Array("mkdir".utf8))), aliases: [], inputs: [tree], session: nil,
             ignoresCache: true, priority: .local)
     }
 }

@@ -1,3 +1,4 @@
+import Interfaces
 import Logging
 import OCI
 import Cluster
@@ -31,8 +32,8 @@ struct SharedRunTests {
         let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
         let (early, late) = (Ear(), Ear())
         let first = try #require(run.join(early.follower))
-        run.observer.progress("pull", "", 1, 2, false)
-        run.observer.progress("pull", "", 2, 2, true)
+        run.observer.progress(ProgressStatus("pull", current: 1, total: 2))
+        run.observer.progress(ProgressStatus("pull", current: 2, total: 2, isDone: true))
         run.observer.started()
         run.observer.log(1, Array("one".utf8))
         let second = try #require(run.join(late.follower))

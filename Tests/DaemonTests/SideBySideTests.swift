@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import LLB
 import Interfaces
@@ -30,6 +31,7 @@ struct SideBySideTests {
             if let memory { definition.metadata[steps[0].digest] = .with { $0.linuxResources.memory = memory } }
             var request = BuildRequest(reference: UUID().uuidString, session: cluster.session("s"))
             request.attributes = options
+            request.identity.priority = try BuildPriority(attributes: options)
             handle = try await cluster.nodes[node].builds.beginBuild(request)
             task = Task { [screen, handle, definition] in
                 async let shown: Void = screen.read(handle.events())

@@ -144,7 +144,7 @@ struct SlotsTests {
 
 extension Slots {
     fileprivate nonisolated func withSlot(
-        _ priority: Priority, for build: String = "", _ body: @Sendable () async -> Void
+        _ priority: Priority, for build: BuildID = "build", _ body: @Sendable () async -> Void
     ) async throws {
         try await withSlot(SlotRequest(build: build, isFromPeer: priority == .peer)) { _ in await body() }
     }

@@ -26,7 +26,7 @@ import Testing
                 try await work()
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: false)
             },
-            progress: { text, _, _, _, _ in progress(text) })
+            progress: { progress($0.id) })
     }
 
     @Test func `a build says what it waits for, leaves when it is cancelled, and another one's fetch goes on`()

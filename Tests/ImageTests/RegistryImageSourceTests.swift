@@ -88,7 +88,7 @@ import Testing
         let provider = RegistryBlobs(
             client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess()))
         try await ImageFixture.with { node in
-            try await node.loader.receive(blob, from: provider, progress: { _, _, _, _, _ in })
+            try await node.loader.receive(blob, from: provider, progress: { _ in })
             #expect(try node.content.read(blob.digest) == bytes)
         }
         #expect(mirror.requests.count == 1 && server.requests.count == 1)
@@ -112,7 +112,7 @@ import Testing
                 config: [UInt8](try JSONEncoder().encode(config)))
             await #expect(throws: ArchiveError.self) {
                 try await node.loader.layers(
-                    of: loaded, limit: 1, from: provider, blobFetcher: nil, progress: { _, _, _, _, _ in })
+                    of: loaded, limit: 1, from: provider, blobFetcher: nil, progress: { _ in })
             }
             #expect(node.content.contains(base.layers[0].digest))
         }
@@ -196,7 +196,7 @@ import Testing
                     // A collection may take the blobs and leave the layers.
                     let blob = try #require(chain.layers.first?.blob)
                     try other.content.delete(blob.digest)
-                    await source.restoreBlobs(of: chain, from: provider) { _, _, _, _, _ in }
+                    await source.restoreBlobs(of: chain, from: provider) { _ in }
                     #expect(other.content.contains(blob.digest))
                 }
             }

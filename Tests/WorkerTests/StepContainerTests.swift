@@ -8,14 +8,14 @@ internal import Worker
 /// Containers whose processes are started by hand.
 @Suite(.serialized) struct StepContainerTests {
     private static func with(
-        mounts: [Pb_Mount] = [StepFixture.mount("/")], entitlements: Set<String> = [],
+        mounts: [Pb_Mount] = [StepFixture.mount("/")], entitlements: Set<Entitlement> = [],
         _ body: (StepFixture, StepContainer) async throws -> Void
     ) async throws {
         try await StepFixture.with { fixture in
             let container = try await fixture.executor.openContainer(
                 ContainerRequest(mounts: mounts.map { .init($0, tree: .none) }),
                 trees: mounts.map { $0.dest == "/" ? fixture.base : nil },
-                context: OperationContext(entitlements: entitlements))
+                context: OperationContext(build: BuildIdentity(id: "build", entitlements: entitlements)))
             do { try await body(fixture, container) } catch {
                 try? await container.release()
                 throw error

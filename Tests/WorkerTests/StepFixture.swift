@@ -100,15 +100,15 @@ final class StepFixture: Sendable {
     }
 
     func run(
-        _ script: String, inputs: [LayerChain] = [], entitlements: Set<String> = [],
+        _ script: String, inputs: [LayerChain] = [], entitlements: Set<Entitlement> = [],
         session: (any StepSession)? = nil,
         resources: Pb_LinuxResources? = nil, buildWithoutCache: String? = nil,
         _ change: (inout Pb_ExecOp) -> Void = { _ in }
     ) async throws -> Run {
         let output = OutputCollector()
         var context = OperationContext(
-            session: session, entitlements: entitlements, log: { stream, bytes in output.add(stream, bytes) })
-        context.buildID = buildWithoutCache ?? ""
+            session: session, build: BuildIdentity(id: BuildID(buildWithoutCache ?? "build"), entitlements: entitlements),
+            log: { stream, bytes in output.add(stream, bytes) })
         context.ignoresCache = buildWithoutCache != nil
         let results = try await executor.execute(
             Self.step(script, change), platform: nil, resources: resources, inputs: [base] + inputs,

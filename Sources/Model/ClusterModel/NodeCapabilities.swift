@@ -14,7 +14,7 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
 
     /// The entitlements that a node's policy controls, in the order of their bits.
-    package static let entitlementNames = ["network.host", "security.insecure"]
+    package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]
     private static let entitlementShift = 2
 
     /// The architectures for which a node can report an emulator, in the order of their bits.
@@ -25,20 +25,20 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     private static let architectureShift = 8
 
     /// Creates the set with these entitlements and emulated architectures; unknown names are ignored.
-    package init(entitlements: [String] = [], emulators: [String] = []) {
+    package init(entitlements: [Entitlement] = [], emulators: [String] = []) {
         let bits =
-            entitlements.compactMap { Self.entitlementNames.firstIndex(of: $0) }.map { $0 + Self.entitlementShift }
+            entitlements.compactMap { Self.restrictedEntitlements.firstIndex(of: $0) }.map { $0 + Self.entitlementShift }
             + emulators.compactMap { Self.architectureNames.firstIndex(of: $0) }.map { $0 + Self.architectureShift }
         rawValue = bits.reduce(0) { $0 | 1 << UInt32($1) }
     }
 
     /// The entitlements that the node allows.
-    package var entitlements: [String] { names(Self.entitlementNames, from: Self.entitlementShift) }
+    package var entitlements: [Entitlement] { members(Self.restrictedEntitlements, from: Self.entitlementShift) }
 
     /// The architectures for which the node has an emulator.
-    package var emulators: [String] { names(Self.architectureNames, from: Self.architectureShift) }
+    package var emulators: [String] { members(Self.architectureNames, from: Self.architectureShift) }
 
-    private func names(_ all: [String], from shift: Int) -> [String] {
+    private func members<Member>(_ all: [Member], from shift: Int) -> [Member] {
         all.indices.filter { rawValue & 1 << UInt32(shift + $0) != 0 }.map { all[$0] }
     }
 }

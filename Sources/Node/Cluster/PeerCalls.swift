@@ -44,7 +44,7 @@ package struct PeerCalls: Sendable {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = layers.map(PeerMessage.layer)
             $0.primary = UInt32(primary)
-            $0.group = step?.build ?? ""
+            $0.group = step?.build.rawValue ?? ""
             $0.priority = Int32(step?.priority.rawValue ?? 0)
             if let outlook = step?.outlook { $0.outlook = PeerMessage.outlook(outlook) }
         }

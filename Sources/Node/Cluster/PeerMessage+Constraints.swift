@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import OCI
 package import Solver
 
@@ -7,7 +8,7 @@ extension PeerMessage {
         var message = Peerbuild_Peer_V1_Constraints()
         message.platform = constraints.platform?.description ?? ""
         message.nativeOnly = !constraints.allowsEmulation
-        message.entitlements = constraints.entitlements
+        message.entitlements = constraints.entitlements.map(\.rawValue)
         message.labels = constraints.labels.map { label in
             var entry = Peerbuild_Peer_V1_Constraints.Label()
             (entry.field, entry.comparison, entry.value) = (label.field, label.comparison.rawValue, label.value)
@@ -24,7 +25,7 @@ extension PeerMessage {
     package static func constraints(_ message: Peerbuild_Peer_V1_Constraints) throws -> PlacementConstraints {
         var constraints = PlacementConstraints(platform: Platform(message.platform))
         constraints.allowsEmulation = !message.nativeOnly
-        constraints.entitlements = message.entitlements
+        constraints.entitlements = message.entitlements.map { Entitlement($0) }
         constraints.labels = try message.labels.map { label in
             guard let comparison = LabelConstraint.Operator(rawValue: label.comparison) else {
                 throw PeerCallError.malformed("a label constraint with the operator \(label.comparison)")

@@ -118,7 +118,7 @@ package struct Coordinator: Sendable {
 
     /// Answers questions of steps on other nodes for this node's clients.
     package var sessions: SessionServer {
-        SessionServer(session: { [solver] asker in await solver.session(of: asker) }, givesSecrets: givesSecrets)
+        SessionServer(session: { [solver] in await solver.session(of: $0) }, givesSecrets: givesSecrets)
     }
 
     /// Exports what this node holds for other home nodes: to registries, and to the clients of those nodes.

@@ -123,7 +123,7 @@ package struct NodeParameters: Sendable {
 
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
-        NodeCapabilities(entitlements: Array(entitlements)).union(networkMode == .none ? .noStepNetwork : [])
+        NodeCapabilities(entitlements: entitlements.map { Entitlement($0) }).union(networkMode == .none ? .noStepNetwork : [])
     }
 
     /// The capabilities of a node with these settings, including those that it detects.

@@ -172,7 +172,7 @@ struct PeerServer: Sendable {
             $0.speed = 1
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
-        var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
+        var step = SlotRequest(build: BuildID(request.group), priority: BuildPriority(code: request.priority))
         if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
         if !request.group.isEmpty { answer.lendsSlot = await executing.slots.wouldLend(to: step) }
         if let outlook = step.outlook {

@@ -1,3 +1,4 @@
+package import ClusterModel
 internal import GarbageCollection
 package import LLB
 internal import OCI
@@ -10,7 +11,7 @@ extension PlacementConstraints {
     /// optional devices are required too.
     ///
     /// - Throws: `VertexFailure` for a worker constraint that is invalid.
-    package init(of operation: Pb_Op, granted: Set<String>, seeksDevices: Bool) throws(VertexFailure) {
+    package init(of operation: Pb_Op, granted: Set<Entitlement>, seeksDevices: Bool) throws(VertexFailure) {
         let named = operation.platform
         let os = named.os.isEmpty ? "linux" : named.os
         self.init(
@@ -42,7 +43,7 @@ extension PlacementConstraints {
 
 extension Pb_ExecOp {
     /// The entitlements without which the step does not run.
-    package var requiredEntitlements: [String] {
-        (network == .host ? ["network.host"] : []) + (security == .insecure ? ["security.insecure"] : [])
+    package var requiredEntitlements: [Entitlement] {
+        (network == .host ? [.networkHost] : []) + (security == .insecure ? [.securityInsecure] : [])
     }
 }

@@ -1,3 +1,4 @@
+package import ClusterModel
 package import OCI
 
 /// The digests of the files that the vertices of a build read, as far as the solver needed them.

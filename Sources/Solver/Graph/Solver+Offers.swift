@@ -1,5 +1,5 @@
 package import CacheMap
-internal import ClusterModel
+package import ClusterModel
 package import LLB
 package import OCI
 

@@ -29,8 +29,6 @@ package struct LiveEdge: Hashable, Sendable {
     var missing: VertexFailure { VertexFailure("invalid LLB: op \(vertex.digest) has no output \(output)") }
 }
 
-/// The client-chosen reference of a build.
-package typealias BuildID = String
 
 /// What a vertex came to.
 package struct VertexResult: Hashable, Sendable {

@@ -1,3 +1,4 @@
+package import ClusterModel
 package import CacheMap
 
 extension CacheKeyDerivation {
@@ -8,6 +9,6 @@ extension CacheKeyDerivation {
         guard let vertex = solver.live[id], vertex.ignoresCache, vertex.resultsLost == 0, let key = vertex.key else {
             return nil
         }
-        return sourceKey(kind: "without the cache", identity: [build, "\(key)"])
+        return sourceKey(kind: "without the cache", identity: [build.rawValue, "\(key)"])
     }
 }

@@ -11,7 +11,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// Whether an emulator satisfies `platform`.
     package var allowsEmulation = true
     /// The entitlements that the node has to allow.
-    package var entitlements: [String] = []
+    package var entitlements: [Entitlement] = []
     /// Conditions on the node's labels; all of them have to hold.
     package var labels: [LabelConstraint] = []
     /// The CDI devices that the node has to have.
@@ -141,7 +141,7 @@ package struct PlacementConstraints: Hashable, Sendable {
 /// One requirement, with its texts for error messages.
 private enum Requirement: Hashable {
     case coordinator
-    case entitlement(String)
+    case entitlement(Entitlement)
     case label(LabelConstraint)
     case device(String)
     case platform(Platform)

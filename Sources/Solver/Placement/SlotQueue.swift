@@ -115,7 +115,7 @@ package struct SlotQueue: Sendable {
 
     /// The builds that have running steps, each once, ordered by the start of their oldest step.
     package var holders: [BuildID] {
-        var seen: Set<BuildID> = [""]
+        var seen: Set<BuildID> = []
         let steps = running.sorted { ($0.value.since, $0.key) < ($1.value.since, $1.key) }
         return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
     }

@@ -1,14 +1,5 @@
-/// How urgent a build is: its steps go before all waiting steps of less urgent builds.
-package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
-    case low = -1
-    case normal = 0
-    case high = 1
+package import ClusterModel
 
-    /// Reads what a peer sent; a number beyond those that this version knows is the nearest one.
-    package init(code: Int32) { self = code < 0 ? .low : code > 0 ? .high : .normal }
-
-    package static func < (left: BuildPriority, right: BuildPriority) -> Bool { left.rawValue < right.rawValue }
-}
 
 /// A step that wants a slot, with everything that its place in line depends on.
 package struct SlotRequest: Hashable, Sendable {

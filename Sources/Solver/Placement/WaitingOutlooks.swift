@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// The priorities and outlooks of the steps in a `SlotQueue`, the longest step first.
 ///
 /// Peers ask a busy node for its wait several times a second: these are plain numbers, which need no sorting then.

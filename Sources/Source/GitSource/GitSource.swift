@@ -256,7 +256,7 @@ private final class GitLog: Sendable {
             case .line(let line): context.log(2, Array((line + "\n").utf8))
             case .progress(let name, let current, let total):
                 // Clients show the counts as bytes, and git counts objects.
-                context.progress(name, "", 0, 0, current == total)
+                context.progress(ProgressStatus(name, isDone: current == total))
             }
         }
     }

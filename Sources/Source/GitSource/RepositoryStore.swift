@@ -22,7 +22,7 @@ package actor RepositoryStore {
         /// Whether a repository has the object.
         var isMet: @Sendable (_ repository: String) -> Bool
         var fetch: @Sendable (_ repository: String) async throws -> Void
-        var progress: OperationContext.Progress = { _, _, _, _, _ in }
+        var progress: OperationContext.Progress = { _ in }
     }
 
     private enum Turn: Sendable {

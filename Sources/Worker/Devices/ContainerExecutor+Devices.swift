@@ -1,3 +1,4 @@
+package import ClusterModel
 package import LLB
 internal import Interfaces
 
@@ -7,7 +8,7 @@ extension ContainerExecutor {
     /// `required` are the devices of its placement constraints.
     ///
     /// - Throws: `OperationError.deviceMissing` where another node is to be tried.
-    package func checkDevices(of op: Pb_ExecOp, entitlements: Set<String>, required: [String]) throws(OperationError) {
+    package func checkDevices(of op: Pb_ExecOp, entitlements: Set<Entitlement>, required: [String]) throws(OperationError) {
         guard !op.cdiDevices.isEmpty else { return }
         _ = try configuration.devices.catalog().edits(
             for: op.cdiDevices, entitlements: entitlements, required: required)

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import LLB
 
 /// The devices that specifications on this machine name, and which of them a step gets.
@@ -54,7 +55,7 @@ package struct DeviceCatalog: Sendable {
     ///
     /// - Throws: `deviceMissing` for one that this machine does not have, `invalid` for one that the build may not use.
     func edits(
-        for requests: [Pb_CDIDevice], entitlements: Set<String>, required: [String] = []
+        for requests: [Pb_CDIDevice], entitlements: Set<Entitlement>, required: [String] = []
     ) throws(OperationError) -> DeviceEdits {
         guard !requests.isEmpty else { return DeviceEdits() }
         let grants = try DeviceGrants(entitlements)
@@ -106,9 +107,9 @@ struct DeviceGrants {
     /// What a build means by a name that the client gave to a device.
     var aliases: [String: String] = [:]
 
-    init(_ entitlements: Set<String>) throws(OperationError) {
-        for entitlement in entitlements.sorted() where entitlement == "device" || entitlement.hasPrefix("device=") {
-            let fields = entitlement.dropFirst("device=".count).split(separator: ",").map(String.init)
+    init(_ entitlements: Set<Entitlement>) throws(OperationError) {
+        for entitlement in entitlements.sorted() where entitlement.isDevice {
+            let fields = entitlement.rawValue.dropFirst("device=".count).split(separator: ",").map(String.init)
             guard let name = fields.first else {
                 hasAll = true
                 continue

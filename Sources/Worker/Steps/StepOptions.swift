@@ -1,17 +1,18 @@
+internal import ClusterModel
 internal import LLB
 
 /// What a step asks for, before anything is done for it.
 extension Pb_ExecOp {
     /// Fails for what this node does not do, or must not do for this build.
-    func check(entitlements: Set<String>) throws(OperationError) {
+    func check(entitlements: Set<Entitlement>) throws(OperationError) {
         guard !meta.args.isEmpty else { throw .invalid("an exec op needs at least one argument") }
         switch network {
-        case .host where !entitlements.contains("network.host"): throw .entitlementMissing("network.host")
+        case .host where !entitlements.contains(.networkHost): throw .entitlementMissing(.networkHost)
         case .unset, .host, .none: break
         case .UNRECOGNIZED(let mode): throw .invalid("invalid network mode \(mode): this node knows 0, 1 and 2")
         }
         switch security {
-        case .insecure where !entitlements.contains("security.insecure"): throw .entitlementMissing("security.insecure")
+        case .insecure where !entitlements.contains(.securityInsecure): throw .entitlementMissing(.securityInsecure)
         case .sandbox, .insecure: break
         case .UNRECOGNIZED(let mode): throw .invalid("invalid security mode \(mode): this node knows 0 and 1")
         }

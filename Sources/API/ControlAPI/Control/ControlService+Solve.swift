@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Protos
 internal import GRPCCore
 internal import LLB
@@ -46,7 +47,10 @@ extension ControlService {
     private func solve(
         _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, as build: ActiveBuild
     ) async throws -> [String: String] {
-        var wanted = BuildRequest(reference: request.ref)
+        let identity = BuildIdentity(
+            id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),
+            entitlements: Set(request.entitlements.map { Entitlement($0) }))
+        var wanted = BuildRequest(identity)
         if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
         wanted.findSession = { [sessions] id in try await sessions.open(id) }
         wanted.frontend = FrontendName.resolved(request.frontend, attributes: request.frontendAttrs)
@@ -54,7 +58,6 @@ extension ControlService {
         wanted.inputs = request.frontendInputs
         wanted.exporters = Self.exporters(request)
         wanted.asksSessionForExporters = request.enableSessionExporter
-        wanted.entitlements = Set(request.entitlements)
         wanted.sourcePolicies = try SourcePolicyMessage.policies([request.sourcePolicy])
         wanted.policySession = request.sourcePolicySession
         wanted.cacheImports = request.cache.imports.map { CacheOption(type: $0.type, attributes: $0.attrs) }

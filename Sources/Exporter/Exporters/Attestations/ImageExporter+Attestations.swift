@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import ContentStore
 internal import OCI
 internal import Snapshots
@@ -33,7 +34,7 @@ extension ImageExporter {
         _ = try content.put(attestation.config)
         let text = attestation.document.indented
         let digest = try content.put(text)
-        progress("exporting attestation manifest \(digest)", "", 0, 0, true)
+        progress(.done("exporting attestation manifest \(digest)"))
         return AssembledImage.Attested(
             manifest: attestation.descriptor(digest, size: text.count), config: attestation.configDescriptor,
             statements: statements)

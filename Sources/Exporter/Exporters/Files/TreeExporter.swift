@@ -23,7 +23,7 @@ package struct TreeExporter: Sendable {
     /// Makes an exporter; `workDirectory` is for short-lived mount points and is made when needed.
     package init(
         snapshots: SnapshotStore, content: ContentStore, workDirectory: String,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) {
         self.snapshots = snapshots
         self.content = content
@@ -33,7 +33,7 @@ package struct TreeExporter: Sendable {
 
     /// Streams the trees as one tar archive; the trees of several platforms get a directory each.
     package func exportTar(_ input: ExportInput, to sink: any ByteSink) async throws -> [String: String] {
-        progress("sending tarball", "", 0, 0, false)
+        progress(.started("sending tarball"))
         try await withViews(input, isSplit: input.isMultiPlatform) { views in
             for view in views {
                 let writer = TreeArchive(root: view.path, prefix: view.directory, epoch: view.epoch)
@@ -45,7 +45,7 @@ package struct TreeExporter: Sendable {
             }
         }
         try await sink.write(TarWriter.endMark)
-        progress("sending tarball", "", 0, 0, true)
+        progress(.done("sending tarball"))
         return input.responseMetadata
     }
 

@@ -12,7 +12,7 @@ extension ImageExporter {
         _ image: AssembledImage, kind: Kind, to sink: any ByteSink
     ) async throws {
         try await requireAll(image)
-        progress("sending tarball", "", 0, 0, false)
+        progress(.started("sending tarball"))
         try await Self.directory("blobs/", to: sink)
         try await Self.directory("blobs/sha256/", to: sink)
         for blob in image.blobs.map(\.descriptor).sorted(by: { $0.digest < $1.digest }) {
@@ -22,7 +22,7 @@ extension ImageExporter {
         if kind == .docker { try await Self.file("manifest.json", Self.dockerManifest(image).compact, to: sink) }
         try await Self.file("oci-layout", Array(#"{"imageLayoutVersion":"1.0.0"}"#.utf8), to: sink)
         try await sink.write(TarWriter.endMark)
-        progress("sending tarball", "", 0, 0, true)
+        progress(.done("sending tarball"))
     }
 
     /// Writes all blobs into the client's content store (`tar=false`, store `export`); the client makes the layout of

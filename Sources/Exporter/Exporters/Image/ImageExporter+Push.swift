@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import ImageSource
 internal import ContentStore
 internal import OCI
@@ -22,10 +23,10 @@ extension ImageExporter {
     /// Pushes blobs and configs, then manifests, then the root under its tag.
     func push(_ image: AssembledImage, to name: Reference, isInsecure: Bool, byDigest: Bool) async throws {
         let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure) {
-            [progress] text, isOver in progress(text, "waiting", 0, 0, isOver)
+            [progress] text, isOver in progress(ProgressStatus(text, action: "waiting", isDone: isOver))
         }
         do {
-            progress("pushing layers", "", 0, 0, false)
+            progress(.started("pushing layers"))
             let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in
                 all.merge(part.origins) { first, _ in first }
             }
@@ -34,9 +35,9 @@ extension ImageExporter {
             _ = try await ImageLoader.parallel(blobs) { blob in
                 try await upload(blob, origins: origins[blob.digest] ?? [], to: repository)
             }
-            progress("pushing layers", "", 0, 0, true)
+            progress(.done("pushing layers"))
             let id = "pushing manifest for \(name)@\(image.root.digest)"
-            progress(id, "", 0, 0, false)
+            progress(.started(id))
             if image.isIndex {
                 for manifest in image.manifests {
                     try await put(manifest, as: manifest.digest.description, to: repository)
@@ -44,7 +45,7 @@ extension ImageExporter {
             }
             try await put(
                 image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
-            progress(id, "", 0, 0, true)
+            progress(.done(id))
         } catch let error as RegistryError {
             throw ExportError.push(name.description, error.description)
         }

@@ -37,7 +37,7 @@ package struct ImageExporter: Sendable {
     package init(
         loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
         blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) {
         content = loader.content
         snapshots = loader.snapshots
@@ -95,7 +95,7 @@ package struct ImageExporter: Sendable {
     private func part(
         _ item: ExportInput.Item, of input: ExportInput, packer: LayerPacker, annotations: ImageAnnotations
     ) async throws -> (part: AssembledImage.Part, created: String?) {
-        progress("exporting layers", "", 0, 0, false)
+        progress(.started("exporting layers"))
         let epoch = try input.epoch(for: item)
         let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
@@ -103,7 +103,7 @@ package struct ImageExporter: Sendable {
         let layers = try await Span.around("export layers") {
             try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
         }
-        progress("exporting layers", "", 0, 0, true)
+        progress(.done("exporting layers"))
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
             baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp.text(seconds: $0) },
@@ -158,7 +158,7 @@ package struct ImageExporter: Sendable {
 
     private func store(_ bytes: [UInt8], mediaType: String, label: String) throws -> Descriptor {
         let digest = try content.put(bytes)
-        progress("\(label) \(digest)", "", 0, 0, true)
+        progress(.done("\(label) \(digest)"))
         return Descriptor(mediaType: mediaType, digest: digest, size: Int64(bytes.count))
     }
 

@@ -1,3 +1,4 @@
+package import ClusterModel
 package import LLB
 package import OCI
 package import SourcePolicies
@@ -95,28 +96,27 @@ extension BuildHandle {
 
 /// `Control.Solve` without its wire form.
 package struct BuildRequest: Sendable {
-    package var reference: String
+    package var identity: BuildIdentity
     /// The client's session; waits for it are the API's business, so this is nil only for builds that named none.
     package var session: (any ClientSession)?
     /// Finds other sessions of this node: a graph may read directories of the client that made a part of it.
-    package var findSession: SessionFinder
+    package var findSession: SessionFinder = { _ in nil }
     /// What is to make the graph; empty when the client does it, or sent it.
     package var frontend = ""
-    package var attributes: [String: String]
+    package var attributes: [String: String] = [:]
     /// Graphs that the client gives to frontends, by name.
     package var inputs: [String: Pb_Definition] = [:]
-    package var exporters: [ExporterRequest]
+    package var exporters: [ExporterRequest] = []
     /// Whether the session is asked for more exporters, and told what came of all.
-    package var asksSessionForExporters: Bool
-    package var entitlements: Set<String>
+    package var asksSessionForExporters = false
     /// Rules for all sources of the build.
     package var sourcePolicies: [SourcePolicy] = []
     /// The session whose client decides about each source; empty for none.
     package var policySession = ""
-    package var cacheImports: [CacheOption]
-    package var cacheExports: [CacheOption]
+    package var cacheImports: [CacheOption] = []
+    package var cacheExports: [CacheOption] = []
     /// Probes of a client: not worth a line in history.
-    package var isInternal: Bool
+    package var isInternal = false
     package var compatibility = CompatibilityVersion.current
     /// Whether the build may outlive this node, and how.
     package var client = ClientTraits()
@@ -124,18 +124,13 @@ package struct BuildRequest: Sendable {
     /// Gives the session of an id; nil when there is none and none comes soon.
     package typealias SessionFinder = @Sendable (_ id: String) async throws -> (any ClientSession)?
 
-    package init(reference: String, session: (any ClientSession)? = nil) {
-        self.reference = reference
+    package init(_ identity: BuildIdentity, session: (any ClientSession)? = nil) {
+        self.identity = identity
         self.session = session
-        findSession = { _ in nil }
-        attributes = [:]
-        exporters = []
-        asksSessionForExporters = false
-        entitlements = []
-        cacheImports = []
-        cacheExports = []
-        isInternal = false
     }
+
+    /// The build's id, as the client API and the history spell it.
+    package var reference: String { identity.id.rawValue }
 }
 
 /// One `--output`.

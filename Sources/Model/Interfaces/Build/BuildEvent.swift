@@ -55,6 +55,13 @@ package struct StatusProgress: Sendable, Hashable {
         self.total = total
         self.timestamp = timestamp
     }
+
+    package init(_ status: ProgressStatus, vertex: Digest, started: Int64, at now: Int64) {
+        self.init(
+            id: status.id, vertex: vertex, name: status.action, current: status.current, total: status.total,
+            timestamp: now)
+        (self.started, completed) = (started, status.isDone ? now : nil)
+    }
 }
 
 /// Output of a step.

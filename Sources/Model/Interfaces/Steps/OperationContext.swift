@@ -6,21 +6,17 @@ package struct OperationContext: Sendable {
     ///
     /// Pieces are raw and may split lines and characters.
     package typealias Log = @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
-    /// Progress of one thing inside the operation, such as a blob that is pulled; `total` is 0 while unknown.
-    package typealias Progress =
-        @Sendable (_ id: String, _ name: String, _ current: Int64, _ total: Int64, _ done: Bool) -> Void
-
+    /// Receives the progress of items within the operation.
+    package typealias Progress = @Sendable (ProgressStatus) -> Void
     /// One tree for each mount of a step, or each action of a file op, and the action that failed.
     package typealias LeaveBehind = @Sendable (_ trees: [LayerChain?], _ action: Int?) -> Void
 
     /// The client's session: secrets, SSH agents, registry credentials; nil when no client is behind the build.
     package var session: (any StepSession)?
-    /// What the client allowed and the node permits, such as `network.host` and `security.insecure`.
-    package var entitlements: Set<String>
+    /// Nil for an operation outside any build, such as a runtime probe.
+    package var build: BuildIdentity?
     package var log: Log
     package var progress: Progress
-    /// The build that the operation belongs to; empty when there is none.
-    package var buildID = ""
     /// Whether the build wants this operation done as if for the first time: cache mounts begin empty, once a build.
     package var ignoresCache = false
     /// Ids of cache mounts that begin empty for this build because another of its steps ignores the cache.
@@ -31,12 +27,15 @@ package struct OperationContext: Sendable {
     package var diskLimit: StepDiskLimit?
 
     package init(
-        session: (any StepSession)? = nil, entitlements: Set<String> = [],
-        log: @escaping Log = { _, _ in }, progress: @escaping Progress = { _, _, _, _, _ in }
+        session: (any StepSession)? = nil, build: BuildIdentity? = nil,
+        log: @escaping Log = { _, _ in }, progress: @escaping Progress = { _ in }
     ) {
         self.session = session
-        self.entitlements = entitlements
+        self.build = build
         self.log = log
         self.progress = progress
     }
+
+    /// The entitlements that the operation may use.
+    package var entitlements: Set<Entitlement> { build?.entitlements ?? [] }
 }

@@ -37,13 +37,13 @@ package enum WaitNotice {
             state.withLock { state in
                 guard state == .hidden else { return }
                 state = .shown
-                progress(reason, "", 0, 0, false)
+                progress(.started(reason))
             }
         }
 
         func end() {
             state.withLock { state in
-                if state == .shown { progress(reason, "", 0, 0, true) }
+                if state == .shown { progress(.done(reason)) }
                 state = .ended
             }
         }

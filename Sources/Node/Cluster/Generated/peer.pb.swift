@@ -679,6 +679,41 @@ package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
   package init() {}
 }
 
+/// The values that belong to one build; see `BuildIdentity` in ClusterModel.
+package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var id: String = String()
+
+  /// Negative is low, 0 normal, positive high.
+  package var priority: Int32 = 0
+
+  package var entitlements: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Identifies client sessions at the coordinator: those of all builds that share `vertex`, or else that of `build`.
+package nonisolated struct Peerbuild_Peer_V1_Requester: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var build: String = String()
+
+  package var vertex: Data = Data()
+
+  package var salt: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
 /// Service "execute": run one vertex. Cancelled by resetting the stream. Any message after the request says that the build
 /// moves to another home: the step goes on as if the link had broken.
 package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable {
@@ -686,11 +721,14 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// What the home node finds the step's clients by.
-  package var build: String {
-    get {_storage._build}
-    set {_uniqueStorage()._build = newValue}
+  package var requester: Peerbuild_Peer_V1_Requester {
+    get {_storage._requester ?? Peerbuild_Peer_V1_Requester()}
+    set {_uniqueStorage()._requester = newValue}
   }
+  /// Returns true if `requester` has been explicitly set.
+  package var hasRequester: Bool {_storage._requester != nil}
+  /// Clears the value of `requester`. Subsequent reads from it will return its default value.
+  package mutating func clearRequester() {_uniqueStorage()._requester = nil}
 
   package var coordinator: UInt64 {
     get {_storage._coordinator}
@@ -723,11 +761,6 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._inputs = newValue}
   }
 
-  package var entitlements: [String] {
-    get {_storage._entitlements}
-    set {_uniqueStorage()._entitlements = newValue}
-  }
-
   package var resources: Data {
     get {_storage._resources}
     set {_uniqueStorage()._resources = newValue}
@@ -743,11 +776,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._hasSession_p = newValue}
   }
 
-  /// The build that it runs for first: nodes share out their slots by it.
-  package var group: String {
-    get {_storage._group}
-    set {_uniqueStorage()._group = newValue}
+  /// The first build that requested the vertex, with the highest priority of all that share it.
+  package var build: Peerbuild_Peer_V1_BuildIdentity {
+    get {_storage._build ?? Peerbuild_Peer_V1_BuildIdentity()}
+    set {_uniqueStorage()._build = newValue}
   }
+  /// Returns true if `build` has been explicitly set.
+  package var hasBuild: Bool {_storage._build != nil}
+  /// Clears the value of `build`. Subsequent reads from it will return its default value.
+  package mutating func clearBuild() {_uniqueStorage()._build = nil}
 
   /// A client may look into what a failure leaves behind: keep it.
   package var debuggable: Bool {
@@ -809,12 +846,6 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   /// Clears the value of `constraints`. Subsequent reads from it will return its default value.
   package mutating func clearConstraints() {_uniqueStorage()._constraints = nil}
 
-  /// Of the most urgent build that wants it: below 0 low, above 0 high.
-  package var priority: Int32 {
-    get {_storage._priority}
-    set {_uniqueStorage()._priority = newValue}
-  }
-
   package var outlook: Peerbuild_Peer_V1_Outlook {
     get {_storage._outlook ?? Peerbuild_Peer_V1_Outlook()}
     set {_uniqueStorage()._outlook = newValue}
@@ -830,15 +861,10 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._keyInBuild = newValue}
   }
 
-  /// The caller's span as W3C Trace Context has it, and the reference of the build for the log.
+  /// The caller's span as W3C Trace Context has it.
   package var traceparent: String {
     get {_storage._traceparent}
     set {_uniqueStorage()._traceparent = newValue}
-  }
-
-  package var reference: String {
-    get {_storage._reference}
-    set {_uniqueStorage()._reference = newValue}
   }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1061,8 +1087,14 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// As in the request to execute or export.
-  package var build: String = String()
+  package var requester: Peerbuild_Peer_V1_Requester {
+    get {_requester ?? Peerbuild_Peer_V1_Requester()}
+    set {_requester = newValue}
+  }
+  /// Returns true if `requester` has been explicitly set.
+  package var hasRequester: Bool {self._requester != nil}
+  /// Clears the value of `requester`. Subsequent reads from it will return its default value.
+  package mutating func clearRequester() {self._requester = nil}
 
   package var ask: Peerbuild_Peer_V1_SessionRequest.OneOf_Ask? = nil
 
@@ -1145,6 +1177,8 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
   }
 
   package init() {}
+
+  fileprivate var _requester: Peerbuild_Peer_V1_Requester? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_SessionReply: Sendable {
@@ -1307,7 +1341,14 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var build: String = String()
+  package var build: Peerbuild_Peer_V1_BuildIdentity {
+    get {_build ?? Peerbuild_Peer_V1_BuildIdentity()}
+    set {_build = newValue}
+  }
+  /// Returns true if `build` has been explicitly set.
+  package var hasBuild: Bool {self._build != nil}
+  /// Clears the value of `build`. Subsequent reads from it will return its default value.
+  package mutating func clearBuild() {self._build = nil}
 
   package var coordinator: UInt64 = 0
 
@@ -1407,6 +1448,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
   }
 
   package init() {}
+
+  fileprivate var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
@@ -1481,7 +1524,14 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var build: String = String()
+  package var build: Peerbuild_Peer_V1_BuildIdentity {
+    get {_build ?? Peerbuild_Peer_V1_BuildIdentity()}
+    set {_build = newValue}
+  }
+  /// Returns true if `build` has been explicitly set.
+  package var hasBuild: Bool {self._build != nil}
+  /// Clears the value of `build`. Subsequent reads from it will return its default value.
+  package mutating func clearBuild() {self._build = nil}
 
   package var coordinator: UInt64 = 0
 
@@ -1500,6 +1550,8 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_CachePushEvent: Sendable {
@@ -2969,23 +3021,102 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
   }
 }
 
+nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
+      case 2: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.id.isEmpty {
+      try visitor.visitSingularStringField(value: self.id, fieldNumber: 1)
+    }
+    if self.priority != 0 {
+      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 2)
+    }
+    if !self.entitlements.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_BuildIdentity, rhs: Peerbuild_Peer_V1_BuildIdentity) -> Bool {
+    if lhs.id != rhs.id {return false}
+    if lhs.priority != rhs.priority {return false}
+    if lhs.entitlements != rhs.entitlements {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".Requester"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}vertex\0\u{1}salt\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 2: try { try decoder.decodeSingularBytesField(value: &self.vertex) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.salt) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.build.isEmpty {
+      try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
+    }
+    if !self.vertex.isEmpty {
+      try visitor.visitSingularBytesField(value: self.vertex, fieldNumber: 2)
+    }
+    if !self.salt.isEmpty {
+      try visitor.visitSingularStringField(value: self.salt, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_Requester, rhs: Peerbuild_Peer_V1_Requester) -> Bool {
+    if lhs.build != rhs.build {return false}
+    if lhs.vertex != rhs.vertex {return false}
+    if lhs.salt != rhs.salt {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}entitlements\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}group\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}\u{7}priority\0\u{2}\u{1e}outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0\u{1}reference\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{1}shunned\0\u{1}constraints\0\u{2}%outlook\0\u{4}\u{a}key_in_build\0\u{2}\u{a}traceparent\0")
 
   fileprivate class _StorageClass {
-    var _build: String = String()
+    var _requester: Peerbuild_Peer_V1_Requester? = nil
     var _coordinator: UInt64 = 0
     var _operation: Data = Data()
     var _name: String = String()
     var _key: Data = Data()
     var _aliases: [Data] = []
     var _inputs: [Peerbuild_Peer_V1_Input] = []
-    var _entitlements: [String] = []
     var _resources: Data = Data()
     var _ignoresCache: Bool = false
     var _hasSession_p: Bool = false
-    var _group: String = String()
+    var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
     var _debuggable: Bool = false
     var _lineage: Data = Data()
     var _reads: Data = Data()
@@ -2996,11 +3127,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _shunned: [UInt64] = []
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
-    var _priority: Int32 = 0
     var _outlook: Peerbuild_Peer_V1_Outlook? = nil
     var _keyInBuild: Data = Data()
     var _traceparent: String = String()
-    var _reference: String = String()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -3011,18 +3140,17 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     private init() {}
 
     init(copying source: _StorageClass) {
-      _build = source._build
+      _requester = source._requester
       _coordinator = source._coordinator
       _operation = source._operation
       _name = source._name
       _key = source._key
       _aliases = source._aliases
       _inputs = source._inputs
-      _entitlements = source._entitlements
       _resources = source._resources
       _ignoresCache = source._ignoresCache
       _hasSession_p = source._hasSession_p
-      _group = source._group
+      _build = source._build
       _debuggable = source._debuggable
       _lineage = source._lineage
       _reads = source._reads
@@ -3033,11 +3161,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _movable = source._movable
       _shunned = source._shunned
       _constraints = source._constraints
-      _priority = source._priority
       _outlook = source._outlook
       _keyInBuild = source._keyInBuild
       _traceparent = source._traceparent
-      _reference = source._reference
     }
   }
 
@@ -3056,18 +3182,17 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         // allocates stack space for every case branch when no optimizations are
         // enabled. https://github.com/apple/swift-protobuf/issues/1034
         switch fieldNumber {
-        case 1: try { try decoder.decodeSingularStringField(value: &_storage._build) }()
+        case 1: try { try decoder.decodeSingularMessageField(value: &_storage._requester) }()
         case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._coordinator) }()
         case 3: try { try decoder.decodeSingularBytesField(value: &_storage._operation) }()
         case 4: try { try decoder.decodeSingularStringField(value: &_storage._name) }()
         case 5: try { try decoder.decodeSingularBytesField(value: &_storage._key) }()
         case 6: try { try decoder.decodeRepeatedBytesField(value: &_storage._aliases) }()
         case 7: try { try decoder.decodeRepeatedMessageField(value: &_storage._inputs) }()
-        case 8: try { try decoder.decodeRepeatedStringField(value: &_storage._entitlements) }()
         case 9: try { try decoder.decodeSingularBytesField(value: &_storage._resources) }()
         case 10: try { try decoder.decodeSingularBoolField(value: &_storage._ignoresCache) }()
         case 11: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
-        case 12: try { try decoder.decodeSingularStringField(value: &_storage._group) }()
+        case 12: try { try decoder.decodeSingularMessageField(value: &_storage._build) }()
         case 40: try { try decoder.decodeSingularBytesField(value: &_storage._lineage) }()
         case 41: try { try decoder.decodeSingularBoolField(value: &_storage._debuggable) }()
         case 42: try { try decoder.decodeSingularBytesField(value: &_storage._reads) }()
@@ -3078,11 +3203,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._shunned) }()
         case 63: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
-        case 70: try { try decoder.decodeSingularSInt32Field(value: &_storage._priority) }()
         case 100: try { try decoder.decodeSingularMessageField(value: &_storage._outlook) }()
         case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
         case 120: try { try decoder.decodeSingularStringField(value: &_storage._traceparent) }()
-        case 121: try { try decoder.decodeSingularStringField(value: &_storage._reference) }()
         default: break
         }
       }
@@ -3095,9 +3218,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       // allocates stack space for every if/case branch local when no optimizations
       // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
       // https://github.com/apple/swift-protobuf/issues/1182
-      if !_storage._build.isEmpty {
-        try visitor.visitSingularStringField(value: _storage._build, fieldNumber: 1)
-      }
+      try { if let v = _storage._requester {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+      } }()
       if _storage._coordinator != 0 {
         try visitor.visitSingularFixed64Field(value: _storage._coordinator, fieldNumber: 2)
       }
@@ -3116,9 +3239,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._inputs.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._inputs, fieldNumber: 7)
       }
-      if !_storage._entitlements.isEmpty {
-        try visitor.visitRepeatedStringField(value: _storage._entitlements, fieldNumber: 8)
-      }
       if !_storage._resources.isEmpty {
         try visitor.visitSingularBytesField(value: _storage._resources, fieldNumber: 9)
       }
@@ -3128,9 +3248,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if _storage._hasSession_p != false {
         try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 11)
       }
-      if !_storage._group.isEmpty {
-        try visitor.visitSingularStringField(value: _storage._group, fieldNumber: 12)
-      }
+      try { if let v = _storage._build {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 12)
+      } }()
       if !_storage._lineage.isEmpty {
         try visitor.visitSingularBytesField(value: _storage._lineage, fieldNumber: 40)
       }
@@ -3161,9 +3281,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       try { if let v = _storage._constraints {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 63)
       } }()
-      if _storage._priority != 0 {
-        try visitor.visitSingularSInt32Field(value: _storage._priority, fieldNumber: 70)
-      }
       try { if let v = _storage._outlook {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
       } }()
@@ -3172,9 +3289,6 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       }
       if !_storage._traceparent.isEmpty {
         try visitor.visitSingularStringField(value: _storage._traceparent, fieldNumber: 120)
-      }
-      if !_storage._reference.isEmpty {
-        try visitor.visitSingularStringField(value: _storage._reference, fieldNumber: 121)
       }
     }
     try unknownFields.traverse(visitor: &visitor)
@@ -3185,18 +3299,17 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
         let _storage = _args.0
         let rhs_storage = _args.1
-        if _storage._build != rhs_storage._build {return false}
+        if _storage._requester != rhs_storage._requester {return false}
         if _storage._coordinator != rhs_storage._coordinator {return false}
         if _storage._operation != rhs_storage._operation {return false}
         if _storage._name != rhs_storage._name {return false}
         if _storage._key != rhs_storage._key {return false}
         if _storage._aliases != rhs_storage._aliases {return false}
         if _storage._inputs != rhs_storage._inputs {return false}
-        if _storage._entitlements != rhs_storage._entitlements {return false}
         if _storage._resources != rhs_storage._resources {return false}
         if _storage._ignoresCache != rhs_storage._ignoresCache {return false}
         if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
-        if _storage._group != rhs_storage._group {return false}
+        if _storage._build != rhs_storage._build {return false}
         if _storage._debuggable != rhs_storage._debuggable {return false}
         if _storage._lineage != rhs_storage._lineage {return false}
         if _storage._reads != rhs_storage._reads {return false}
@@ -3207,11 +3320,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._shunned != rhs_storage._shunned {return false}
         if _storage._constraints != rhs_storage._constraints {return false}
-        if _storage._priority != rhs_storage._priority {return false}
         if _storage._outlook != rhs_storage._outlook {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
         if _storage._traceparent != rhs_storage._traceparent {return false}
-        if _storage._reference != rhs_storage._reference {return false}
         return true
       }
       if !storagesAreEqual {return false}
@@ -3587,7 +3698,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0\u{4}M\u{1}registry_token\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0\u{4}M\u{1}registry_token\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3595,7 +3706,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._requester) }()
       case 2: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
@@ -3668,9 +3779,9 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
     // allocates stack space for every if/case branch local when no optimizations
     // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
     // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.build.isEmpty {
-      try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
-    }
+    try { if let v = self._requester {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
     switch self.ask {
     case .secret?: try {
       guard case .secret(let v)? = self.ask else { preconditionFailure() }
@@ -3708,7 +3819,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_SessionRequest, rhs: Peerbuild_Peer_V1_SessionRequest) -> Bool {
-    if lhs.build != rhs.build {return false}
+    if lhs._requester != rhs._requester {return false}
     if lhs.ask != rhs.ask {return false}
     if lhs.metadata != rhs.metadata {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
@@ -4065,7 +4176,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._build) }()
       case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
       case 4: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
@@ -4081,9 +4192,13 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.build.isEmpty {
-      try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
-    }
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._build {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
     if self.coordinator != 0 {
       try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
     }
@@ -4115,7 +4230,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ExportRequest, rhs: Peerbuild_Peer_V1_ExportRequest) -> Bool {
-    if lhs.build != rhs.build {return false}
+    if lhs._build != rhs._build {return false}
     if lhs.coordinator != rhs.coordinator {return false}
     if lhs.hasSession_p != rhs.hasSession_p {return false}
     if lhs.attributes != rhs.attributes {return false}
@@ -4433,7 +4548,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._build) }()
       case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.type) }()
@@ -4446,9 +4561,13 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.build.isEmpty {
-      try visitor.visitSingularStringField(value: self.build, fieldNumber: 1)
-    }
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._build {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
     if self.coordinator != 0 {
       try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
     }
@@ -4471,7 +4590,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_CachePushRequest, rhs: Peerbuild_Peer_V1_CachePushRequest) -> Bool {
-    if lhs.build != rhs.build {return false}
+    if lhs._build != rhs._build {return false}
     if lhs.coordinator != rhs.coordinator {return false}
     if lhs.hasSession_p != rhs.hasSession_p {return false}
     if lhs.type != rhs.type {return false}

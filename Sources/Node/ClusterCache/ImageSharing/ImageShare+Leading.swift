@@ -73,7 +73,7 @@ extension ImageShare {
                 guard try await pull(blob, attempt, into: flight, source) else { continue }
                 try flight.writer.commit(expected: blob.digest)
                 isThere = true
-                source.progress(blob.digest.description, "", flight.written, flight.written, true)
+                source.progress(ProgressStatus(blob.digest.description, current: flight.written, total: flight.written, isDone: true))
                 return
             } catch is BlobRestart {
                 // A mirror's bytes were wrong: the next one, or the registry itself, gives others.
@@ -159,7 +159,7 @@ extension ImageShare {
             }
             guard skip < bytes.count else { return }
             try flight.write(skip == 0 ? bytes : Array(bytes[skip...]))
-            source.progress(blob.digest.description, "", flight.written, max(blob.size, flight.written), false)
+            source.progress(ProgressStatus(blob.digest.description, current: flight.written, total: max(blob.size, flight.written)))
         }
         if isDocument {
             try take(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
@@ -191,7 +191,7 @@ extension ImageShare {
                 try flight.write(bytes)
                 counters.add(pulled: Int64(bytes.count), from: peer)
                 TransferTally.current?.add(pulled: Int64(bytes.count), from: peer)
-                source.progress(blob.digest.description, "", flight.written, max(blob.size, flight.written), false)
+                source.progress(ProgressStatus(blob.digest.description, current: flight.written, total: max(blob.size, flight.written)))
             case .waiting: continue
             case .wantLogin(let host):
                 logins += 1

@@ -28,10 +28,11 @@ extension Build {
             }
         }
         // The build may have entitlements that only other nodes allow.
-        let entitlements = request.entitlements.filter {
-            !NodeCapabilities.entitlementNames.contains($0) || node.capabilities.entitlements.contains($0)
+        var identity = request.identity
+        identity.entitlements = identity.entitlements.filter {
+            !NodeCapabilities.restrictedEntitlements.contains($0) || node.capabilities.entitlements.contains($0)
         }
-        var context = OperationContext(session: request.session, entitlements: entitlements)
+        var context = OperationContext(session: request.session, build: identity)
         context.diskLimit = await node.disk.stepLimit
         let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
             [containers] container in

@@ -64,6 +64,8 @@ final class Build: BuildHandle {
                 inputs: node.madeInputs.requests(for: request.inputs)))
     }
 
+    var id: BuildID { request.identity.id }
+
     // MARK: Caches
 
     /// Caches outside the cluster that the build reads.
@@ -87,7 +89,7 @@ final class Build: BuildHandle {
             throw BuildError("a build reads \(Self.cachesMax) caches at most; name fewer with --cache-from")
         }
         guard let imports = open(caches) else { return }
-        await node.solver.add(imports, to: request.reference)
+        await node.solver.add(imports, to: id)
     }
 
     // MARK: References
@@ -98,7 +100,7 @@ final class Build: BuildHandle {
         // Before any lookup: a cached result, or another build's run, is no way around --allow.
         for vertex in graph.vertices {
             guard case .exec(let exec) = vertex.operation.op,
-                let name = exec.requiredEntitlements.first(where: { !request.entitlements.contains($0) })
+                let name = exec.requiredEntitlements.first(where: { !request.identity.entitlements.contains($0) })
             else { continue }
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
         }
@@ -127,7 +129,7 @@ final class Build: BuildHandle {
             throw BuildError("no such ref: \(reference.id)")
         }
         do {
-            return try await node.solver.result(of: target, in: graph, for: request.reference)
+            return try await node.solver.result(of: target, in: graph, for: id)
         } catch let error as SolveFailure {
             throw buildError(error)
         }
@@ -196,14 +198,14 @@ final class Build: BuildHandle {
                 guard node.integrity.incidents == incidents else { continue }
                 if let graph = references.withLock({ $0[reference.id]?.graph }), let target = graph.target {
                     await node.solver.adopt(
-                        target, for: request.reference, name: graph.vertex(target.vertex)?.name ?? "")
+                        target, for: id, name: graph.vertex(target.vertex)?.name ?? "")
                 }
                 return tree.chain
             } catch let error as LayersUnavailable {
                 // The holder died after it had answered: another one is found, or the tree is made anew.
                 node.logger.warning("a result was lost; looking for it again", metadata: ["error": "\(error)"])
                 guard let target = references.withLock({ $0[reference.id]?.graph.target }) else { throw error }
-                await node.solver.resultLost(target, for: request.reference)
+                await node.solver.resultLost(target, for: id)
             }
         }
         throw BuildError("the nodes that held the result of this build are gone; submit it again")
@@ -270,9 +272,8 @@ final class Build: BuildHandle {
         var resolved = try await node.metadata.resolve(
             source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
             session: session
-        ) { [progress] id, name, current, total, done in
-            guard let vertex else { return }
-            progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+        ) { [progress] status in
+            if let vertex { progress.status(of: vertex, status) }
         }
         if !query.needsConfig { resolved.config = [] }
         try await node.metadata.addEvidence(for: query, to: &resolved, session: session)
@@ -454,7 +455,7 @@ final class Build: BuildHandle {
             let recording = await InputRecording(of: self)
             inputs.withLock { $0 = recording }
         }
-        await node.solver.end(request.reference)
+        await node.solver.end(id)
         node.madeInputs.forget(request.reference)
         blobs.end()
         progress.closeOpenVertices()

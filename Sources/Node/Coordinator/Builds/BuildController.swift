@@ -60,16 +60,15 @@ package final class BuildController: BuildBackend {
     ///   priority or limit means nothing, or when the node stops or leads too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         // A node's devices are for steps, if the client of the build agrees.
-        for name in request.entitlements.sorted()
-        where name != "device" && !name.hasPrefix("device=") && !coordinator.placer.isAllowed(name) {
+        for name in request.identity.entitlements.sorted() where !name.isDevice && !coordinator.placer.isAllowed(name) {
             var constraints = PlacementConstraints()
-            constraints.entitlements = NodeCapabilities.entitlementNames.filter { $0 == name }
+            constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
             let reason = await coordinator.placer.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
-        let terms = try BuildLimits(options: request.attributes)
+        let limits = try BuildLimits(options: request.attributes)
         let build = Build(request, node: coordinator) { [weak self] build in self?.ended(build) }
         if build.isShown, let link = try? await audience.outcome?.get().link(to: request.reference) {
             build.progress.keep(link: link)
@@ -87,14 +86,13 @@ package final class BuildController: BuildBackend {
         guard isNew else { throw BuildError("build \(request.reference) is running already") }
         let imports = build.open(request.cacheImports)
         await coordinator.solver.begin(
-            request.reference,
             SolverShell.Client(
-                session: request.session, entitlements: request.entitlements, progress: build.progress,
+                identity: request.identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [], failures: build.failures,
-                firstRuns: StepPlaces(options: request.attributes), terms: terms, traits: request.client,
+                firstRuns: StepPlaces(options: request.attributes), limits: limits, traits: request.client,
                 link: build.link, copies: request.client.hasOtherNodes ? coordinator.resultCopies(request.reference) : nil,
                 crashes: crashes(of: build)))
-        if let timeout = terms.timeout { stop(build, after: timeout) }
+        if let timeout = limits.timeout { stop(build, after: timeout) }
         return build
     }
 

@@ -66,7 +66,7 @@ package actor LocalSources {
     /// copy that a build's earlier home gave to another node; `waits` shows when that takes a while.
     func tree(
         _ request: DirectoryRequest, hint: String, session: any ClientSession,
-        waits: @escaping OperationContext.Progress = { _, _, _, _, _ in },
+        waits: @escaping OperationContext.Progress = { _ in },
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         let source = Self.digest([request.name, hint, session.sharedKey])

@@ -26,7 +26,7 @@ extension Export {
             despiteRoom || !hasRoom(for: trees)
         else { return nil }
         var request = ImagePush.Request(
-            build: build.request.reference, items: try Self.items(trees, result), attributes: attributes(of: exporter),
+            build: build.request.identity, items: try Self.items(trees, result), attributes: attributes(of: exporter),
             metadata: result.metadata, isMultiPlatform: result.isMultiPlatform, session: build.request.session)
         request.exporter = exporter.type
         request.index = index
@@ -74,7 +74,7 @@ extension Export {
         _ request: ImagePush.Request, for client: any ClientSession, at node: Coordinator,
         progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
-        let build = Build(BuildRequest(reference: request.build, session: client), node: node) { _ in }
+        let build = Build(BuildRequest(request.build, session: client), node: node) { _ in }
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         return try await TransferTally.counting {

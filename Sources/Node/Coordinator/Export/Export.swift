@@ -81,11 +81,11 @@ struct Export: Sendable {
             for remark in remarks {
                 await build.warn(BuildWarning(vertex: vertex, short: remark))
             }
-            let progress: OperationContext.Progress = { [progress = build.progress] id, name, current, total, done in
-                progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+            let progress: OperationContext.Progress = { [progress = build.progress] status in
+                progress.status(of: vertex, status)
             }
             return try await DamagedData.retrying { isRetry in
-                if isRetry { progress("replacing corrupt data", "", 0, 0, true) }
+                if isRetry { progress(.done("replacing corrupt data")) }
                 let current = isRetry ? try await build.trees(of: exported) : trees
                 return try await attempt(exporter, index, current, exported, progress)
             }
@@ -204,11 +204,11 @@ extension Export {
         let exporter = TreeExporter(
             snapshots: node.snapshots, content: node.blobs, workDirectory: node.exportDirectory, progress: progress)
         try await exporter.withDirectory(input) { directory in
-            progress("copying files", "", 0, 0, false)
+            progress(.started("copying files"))
             try await session.sendDirectory(exporter: index, directory) {
-                progress("copying files", "", $0, 0, false)
+                progress(ProgressStatus("copying files", current: $0))
             }
-            progress("copying files", "", 0, 0, true)
+            progress(.done("copying files"))
         }
         return input.responseMetadata
     }
@@ -222,7 +222,7 @@ extension Export {
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
         let request = ImagePush.Request(
-            build: build.request.reference, items: try Self.items(trees, result), attributes: attributes(of: exporter),
+            build: build.request.identity, items: try Self.items(trees, result), attributes: attributes(of: exporter),
             metadata: result.metadata, isMultiPlatform: result.isMultiPlatform, session: build.request.session)
         let input = ExportInput(
             items: [], metadata: request.metadata, attributes: request.attributes,

@@ -26,7 +26,7 @@ extension Build {
     /// Notes what only the solver knows, before it forgets the build.
     func closeStory(failure: String?) async {
         guard isShown else { return }
-        let outcomes = await node.solver.outcomes(for: request.reference)
+        let outcomes = await node.solver.outcomes(for: id)
         progress.changeStory { notes in
             var (blobs, others) = ([Digest: Int64](), Set<Digest>())
             for (digest, outcome) in outcomes {

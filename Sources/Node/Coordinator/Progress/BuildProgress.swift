@@ -137,15 +137,9 @@ final class BuildProgress: Sendable {
         if let changed { log.append(.vertex(changed)) }
     }
 
-    func status(
-        of digest: Digest, id: String, name: String, current: Int64, total: Int64, done: Bool
-    ) {
+    func status(of digest: Digest, _ status: ProgressStatus) {
         let now = UnixTime.now()
-        var status = StatusProgress(
-            id: id, vertex: digest, name: name, current: current, total: total, timestamp: now)
-        status.started = now
-        if done { status.completed = now }
-        log.append(.status(status))
+        log.append(.status(StatusProgress(status, vertex: digest, started: now, at: now)))
     }
 
     // MARK: Reports

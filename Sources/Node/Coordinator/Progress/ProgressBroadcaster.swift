@@ -66,8 +66,9 @@ final class ProgressBroadcaster: Sendable {
             if state.started != nil { other.begin() }
             for status in state.statuses {
                 other.status(
-                    id: status.id, name: status.name, current: status.current, total: status.total,
-                    done: status.completed != nil)
+                    ProgressStatus(
+                        status.id, action: status.name, current: status.current, total: status.total,
+                        isDone: status.completed != nil))
             }
             for log in state.logs { other.log(log.stream, log.bytes) }
         }
@@ -118,23 +119,21 @@ final class ProgressBroadcaster: Sendable {
     }
 
     /// Shows progress of one thing inside the vertex; the vertex has begun then, whatever it waits for.
-    func status(id: String, name: String, current: Int64, total: Int64, done: Bool) {
+    func status(_ update: ProgressStatus) {
         begin()
+        let id = update.id
         // Waits count nothing.
-        if name.isEmpty, current == 0, total == 0 {
-            changeTrail { $0.wait = done ? ($0.wait == id ? nil : $0.wait) : id }
+        if update.action.isEmpty, update.current == 0, update.total == 0 {
+            changeTrail { $0.wait = update.isDone ? ($0.wait == id ? nil : $0.wait) : id }
         }
         let now = UnixTime.now()
         state.withLock { state in
             let index = state.statuses.firstIndex { $0.id == id }
-            var status = StatusProgress(
-                id: id, vertex: digest, name: name, current: current, total: total, timestamp: now)
-            status.started =
-                index.flatMap { state.statuses[$0].completed == nil ? state.statuses[$0].started : nil } ?? now
-            if done { status.completed = now }
+            let started = index.flatMap { state.statuses[$0].completed == nil ? state.statuses[$0].started : nil }
+            let status = StatusProgress(update, vertex: digest, started: started ?? now, at: now)
             if let index { state.statuses[index] = status } else { state.statuses.append(status) }
             for build in state.builds { build.log.append(.status(status)) }
-            for relay in state.relays { relay.status(id: id, name: name, current: current, total: total, done: done) }
+            for relay in state.relays { relay.status(update) }
         }
     }
 

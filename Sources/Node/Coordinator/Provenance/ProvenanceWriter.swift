@@ -161,7 +161,7 @@ struct ProvenanceWriter: Sendable {
             guard let digest = Digest(vertex.digest) else { continue }
             run.places[digest] = BuildRun.Place(node: vertex.node, outcome: vertex.outcome.rawValue)
         }
-        let outcomes = await node.solver.outcomes(for: build.request.reference)
+        let outcomes = await node.solver.outcomes(for: build.id)
         if isWhole { run.outputs = await outputs(outcomes) }
         var journal = Journal(run: run)
         var pins: [Digest: BuildFacts.Pin] = [:]

@@ -64,7 +64,7 @@ struct CacheExport: Sendable {
     ) async throws -> [String: String] {
         let writer = try destination.open()
         let preparing = "preparing build cache for export"
-        progress(preparing, "", 0, 0, false)
+        progress(.started(preparing))
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         var entries = try await entries(of: trees, everything: destination.hasEverything, in: held)
@@ -72,7 +72,7 @@ struct CacheExport: Sendable {
             await load(&entries, unless: compression, in: held, progress)
         }
         let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
-        progress(preparing, "", 0, 0, true)
+        progress(.done(preparing))
         let layers = CacheLayers(
             build: build, node: node, cache: destination.option, isCoordinatorOnly: destination.isCoordinatorOnly)
         let own = try await layers.write(
@@ -188,7 +188,7 @@ struct CacheExport: Sendable {
         var order: [VertexID] = []
         for tree in trees {
             guard let target = build.target(of: tree.reference) else { continue }
-            for view in await node.solver.lineage(of: target.vertex, for: build.request.reference)
+            for view in await node.solver.lineage(of: target.vertex, for: build.id)
             where views[view.id] == nil {
                 views[view.id] = view
                 order.append(view.id)

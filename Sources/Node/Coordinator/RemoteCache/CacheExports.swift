@@ -76,8 +76,8 @@ struct CacheExports: Sendable {
                 // Replaces the layers that were quarantined, which would otherwise be left out.
                 if isRetry { trees = try await build.fetch(trees, in: held) }
                 return try await export.write(trees, to: destination) {
-                    [progress = build.progress] id, name, current, total, done in
-                    progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+                    [progress = build.progress] status in
+                    progress.status(of: vertex, status)
                 }
             }
         }

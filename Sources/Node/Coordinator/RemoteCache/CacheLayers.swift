@@ -63,7 +63,7 @@ struct CacheLayers: Sendable {
             var holders: [PeerID] = []
             for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
             let request = CachePush.Request(
-                build: build.request.reference, cache: cache, layers: part.map(\.layer), holders: holders,
+                build: build.request.identity, cache: cache, layers: part.map(\.layer), holders: holders,
                 session: build.request.session)
             blobs.merge(try await write(request, from: holder, progress)) { first, _ in first }
         }

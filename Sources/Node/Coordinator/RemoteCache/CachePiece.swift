@@ -36,8 +36,8 @@ struct CachePiece: Sendable {
         to writer: any CacheWriter, _ progress: @escaping OperationContext.Progress
     ) async throws -> Bool {
         let id = "writing layer \(descriptor.digest)"
-        progress(id, "", 0, 0, false)
-        defer { progress(id, "", 0, 0, true) }
+        progress(.started(id))
+        defer { progress(.done(id)) }
         do {
             try await writer.write(descriptor) {
                 do { return try await source() } catch { throw Lost() }

@@ -14,13 +14,12 @@ struct AdmissionControl: Sendable {
 
     /// Calls `body` when it is the work's turn; throws `CancellationError` when the task is cancelled before.
     func passing<T: Sendable>(_ work: Dispatcher.Work, _ body: @Sendable () async -> T) async throws -> T {
-        let (build, terms) = work.terms
-        var request = SlotRequest(build: build, priority: terms.priority)
+        var request = SlotRequest(build: work.parallelism.build, priority: work.build.priority)
         // Only steps count against the build's limit.
         if case .exec = work.vertex.operation.op {
-            request.stepsMax = terms.stepsMax
+            request.stepsMax = work.parallelism.stepsMax
         } else {
-            request.build += " files"
+            request.build = "\(request.build) files"
         }
         let notice: Slots.Notice = { [feed = work.feed] wait, _, isOver in
             let line =
@@ -29,7 +28,7 @@ struct AdmissionControl: Sendable {
                 } else {
                     "waiting for one of the \(Self.verticesMax) steps that the build's home node has under way"
                 }
-            feed.status(id: line, name: "", current: 0, total: 0, done: isOver)
+            feed.status(ProgressStatus(line, isDone: isOver))
         }
         return try await places.withSlot(request, notice: notice) { _ in await body() }
     }

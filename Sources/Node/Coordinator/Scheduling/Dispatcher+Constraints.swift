@@ -21,7 +21,7 @@ extension Dispatcher {
         let operation = work.vertex.operation
         // Where no other node may take the step, it runs without the optional devices that are not here.
         let seeksDevices = work.assignment.seeksDevices && !hasSecrets && !dialer.livePeers.isEmpty
-        var own = try PlacementConstraints(of: operation, granted: work.entitlements, seeksDevices: seeksDevices)
+        var own = try PlacementConstraints(of: operation, granted: work.build.entitlements, seeksDevices: seeksDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []

@@ -18,12 +18,11 @@ struct Dispatcher: Sendable {
     struct Work: Sendable {
         var assignment: Assignment
         var vertex: Vertex
-        /// What this home node finds the step's clients by when another node asks for them.
-        var asker: String
-        /// The first build that wants it.
-        var build: BuildID
+        /// The first build that requested it, with the highest priority of all builds that share it.
+        var build: BuildIdentity
+        /// The build whose `max-parallelism` the step counts against, and that limit.
+        var parallelism: (build: BuildID, stepsMax: Int?)
         var session: (any StepSession)?
-        var entitlements: Set<String>
         var feed: ProgressBroadcaster
         /// Names of the segment's vertices from this one on.
         var segment: [String]
@@ -41,8 +40,6 @@ struct Dispatcher: Sendable {
         var constraints = PlacementConstraints()
         /// The label constraints of each build that wants it.
         var buildLabels: [[LabelConstraint]] = []
-        /// Its priority and limit, and the build that it counts against.
-        var terms: (id: BuildID, terms: BuildLimits) = ("", BuildLimits())
         /// As in `StepRequest`.
         var link: RequesterConnection?
         var keyInBuild: CacheKey?
@@ -91,7 +88,7 @@ struct Dispatcher: Sendable {
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         var trail = StepTrail()
-        (trail.build, trail.key, trail.queued) = (work.build, work.assignment.key.digest, UnixTime.now())
+        (trail.build, trail.key, trail.queued) = (work.build.id.rawValue, work.assignment.key.digest, UnixTime.now())
         trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
         work.feed.changeTrail { $0 = trail }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
@@ -123,7 +120,7 @@ struct Dispatcher: Sendable {
         _ work: Work, within constraints: PlacementConstraints, placed: @Sendable (PeerID) async -> Void
     ) async -> Outcome {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
-        request.step = SlotRequest(build: work.build, priority: work.terms.terms.priority, outlook: work.outlook)
+        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, outlook: work.outlook)
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
         let nodes = work.avoided.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
         var avoided = nodes.filter { work.avoided.contains(dialer.name(of: $0)) }
@@ -151,7 +148,7 @@ struct Dispatcher: Sendable {
                 // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
                 if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
-                work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+                work.feed.status(.done(line))
                 continue
             case .givenBack(let node): free = node
             }
@@ -159,14 +156,12 @@ struct Dispatcher: Sendable {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(free) }
                 avoided.append(free)
                 let line = "node \(dialer.name(of: free)) drains: the step begins again at another node"
-                work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+                work.feed.status(.done(line))
                 continue
             }
             guard !Task.isCancelled, moves.givenBack(for: free) else { return .lost(decision.node) }
             let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
-            work.feed.status(
-                id: "moving from the queue of \(busy) to a free slot of \(next)", name: "", current: 0, total: 0,
-                done: true)
+            work.feed.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
         return .unplaceable(await placer.explain(moves.request.constraints, reported: reported))
     }
@@ -227,11 +222,11 @@ struct Dispatcher: Sendable {
         // Known only now: what comes to be later is told to the node when it does.
         let prefetch = await work.prefetch()
         var execution = StepRequest(
-            asker: work.asker, build: work.build,
+            requester: .vertex(work.assignment.vertex), build: work.build,
             coordinator: dialer.selfID, operation: work.vertex.operation,
             resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
             name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
-            inputs: work.assignment.inputs, entitlements: work.entitlements, session: work.session,
+            inputs: work.assignment.inputs, session: work.session,
             ignoresCache: work.assignment.ignoresCache, priority: .local, prefetch: prefetch,
             isDebuggable: work.isDebuggable)
         (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
@@ -240,7 +235,6 @@ struct Dispatcher: Sendable {
         execution.constraints = work.constraints
         execution.outlook = work.outlook
         execution.resetMounts = work.resetMounts
-        execution.buildPriority = work.terms.terms.priority
         (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
         var lost: PeerID?
         defer { for crashes in work.crashes { crashes.ended(work.assignment.key, lost: lost) } }
@@ -308,12 +302,10 @@ struct Dispatcher: Sendable {
                 feed.changeTrail { $0.ran = UnixTime.now() }
                 feed.begin()
             }, log: { feed.log($0, $1) },
-            progress: { [crashes = work.crashes, key = work.assignment.key] id, name, current, total, done in
-                guard name == StepAttempt.statusName else {
-                    return feed.status(id: id, name: name, current: current, total: total, done: done)
-                }
-                let node = PeerID(rawValue: UInt64(bitPattern: current))
-                for build in crashes { build.began(key, on: node, named: id) }
+            progress: { [crashes = work.crashes, key = work.assignment.key] status in
+                guard status.action == StepAttempt.statusName else { return feed.status(status) }
+                let node = PeerID(rawValue: UInt64(bitPattern: status.current))
+                for build in crashes { build.began(key, on: node, named: status.id) }
             })
     }
 }

@@ -46,11 +46,11 @@ final class NodeWait: Sendable {
         else { return .notNeeded }
 
         let line = "waiting up to \(timeout.components.seconds) s for a node with a slot for \(first.summary)"
-        work.feed.status(id: line, name: "", current: 0, total: 0, done: false)
+        work.feed.status(.started(line))
         counts.withLock { $0[architecture, default: 0] += 1 }
         defer {
             counts.withLock { $0[architecture, default: 0] -= 1 }
-            work.feed.status(id: line, name: "", current: 0, total: 0, done: true)
+            work.feed.status(.done(line))
         }
         let start = ContinuousClock.now
         while .now - start < timeout, (try? await Task.sleep(for: Self.period)) != nil {

@@ -73,7 +73,7 @@ actor SchedulerShell {
     }
 
     /// Whether some node that is up allows the entitlement.
-    nonisolated func isAllowed(_ entitlement: String) -> Bool {
+    nonisolated func isAllowed(_ entitlement: Entitlement) -> Bool {
         capabilities.entitlements.contains(entitlement)
             || cluster.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
     }

@@ -9,14 +9,14 @@ internal import SwiftProtobuf
 package struct SessionServer: Sendable {
     /// The clients that are behind an asker at this home node: a vertex that it gave away, or a build; nil when they have
     /// gone.
-    let session: @Sendable (_ asker: String) async -> (any StepSession)?
+    let session: @Sendable (Requester) async -> (any StepSession)?
     /// Whether members hear secrets and logins and talk to agents: only those that have proved a cluster key.
     let givesSecrets: Bool
 
     /// Answers one question, or carries an agent's connection or an output until it ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_SessionRequest.self)
-        guard let session = await session(request.build) else {
+        guard let session = await session(try PeerMessage.requester(request.requester)) else {
             try await stream.send(
                 Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client that waited for this has gone" })
             await stream.finish()

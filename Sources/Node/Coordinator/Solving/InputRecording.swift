@@ -26,8 +26,8 @@ struct InputRecording: Sendable {
     init(of build: Build) async {
         (request, progress, snapshots) = (build.request, build.progress, build.node.snapshots)
         graphs = build.graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
-        outcomes = await build.node.solver.outcomes(for: request.reference)
-        contents = await build.node.solver.contentDigests(for: request.reference)
+        outcomes = await build.node.solver.outcomes(for: build.id)
+        contents = await build.node.solver.contentDigests(for: build.id)
     }
 
     /// Nil for a build without steps, and beyond the limits of `BuildInputs`.

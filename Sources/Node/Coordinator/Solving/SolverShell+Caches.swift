@@ -78,7 +78,7 @@ extension SolverShell {
         let span = beginSpan("load cache: ", of: id)
         defer { span?.end() }
         let feed = feed(of: id)
-        let progress: OperationContext.Progress = { feed.status(id: $0, name: $1, current: $2, total: $3, done: $4) }
+        let progress: OperationContext.Progress = { feed.status($0) }
         let place = Promise<String>()
         let record = try? await dispatcher.executor.bring(
             key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)

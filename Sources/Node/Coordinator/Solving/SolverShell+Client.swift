@@ -7,8 +7,8 @@ internal import Telemetry
 extension SolverShell {
     /// What the shell needs to know of a build that it solves for.
     struct Client: Sendable {
+        var identity: BuildIdentity
         var session: (any ClientSession)?
-        var entitlements: Set<String>
         var progress: BuildProgress
         /// Other sessions of this node's clients, whose directories the build's graphs may read.
         var findSession: BuildRequest.SessionFinder = { _ in nil }
@@ -20,7 +20,7 @@ extension SolverShell {
         var firstRuns = StepPlaces()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
-        var terms = BuildLimits()
+        var limits = BuildLimits()
         /// Names it in the log and in its trace.
         var scope = BuildScope.current
         var traits = ClientTraits()

@@ -47,7 +47,7 @@ extension SolverShell {
 
     /// Releases the leases of a build that has ended, and the coordinator's leases on what no other build needs.
     func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
-        let buildOwner = BuildScope(build: build, spans: nil).build
+        let buildOwner = BuildScope(build: build.rawValue, spans: nil).build
         _ = records.lease(layers: [], releasing: [buildOwner])
         guard !holders.isEmpty else { return }
         let (needed, done) = (neededLayers, Promise<Void>())

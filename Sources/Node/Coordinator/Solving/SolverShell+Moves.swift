@@ -17,7 +17,7 @@ extension SolverShell {
         guard case .exec = work.vertex.operation.op else { return nil }
         work.copies = client.copies
         guard client.traits.keepsReference, client.traits.hasMoved || !dialer.livePeers.isEmpty,
-            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build, solver)
+            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build.id, solver)
         else { return nil }
         work.keyInBuild = key
         guard client.traits.hasMoved else { return nil }

@@ -12,16 +12,19 @@ extension SolverShell {
     /// Has the dispatcher run a vertex for all builds that want it, and gives the outcome to the solver.
     func run(_ assignment: Assignment) async {
         let id = assignment.vertex
-        guard let vertex = solver.vertex(id), let (build, client) = owners(of: id).first else { return }
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        let pinned = await sources.pinned(vertex, key: assignment.key, session: client.session)
+        // No build waits longer because it shares a step: the highest priority and the widest limit apply.
+        let sharers = owners(of: id).map(\.1)
+        var build = client.identity
+        build.priority = sharers.map(\.identity.priority).max() ?? .normal
+        let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
         var work = Dispatcher.Work(
-            assignment: assignment, vertex: await sources.pinned(vertex, key: assignment.key, session: client.session),
-            asker: Self.name(of: id), build: build,
-            session: session(of: id), entitlements: client.entitlements, feed: feed(of: id),
+            assignment: assignment, vertex: pinned, build: build, parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id), feed: feed(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.sideReadings(of: assignment.rest.dropFirst()) })
-        work.terms = BuildLimits.shared(by: owners(of: id).map { ($0.0, $0.1.terms) }) ?? work.terms
-        work.buildLabels = owners(of: id).map(\.1.terms.labels)
-        work.crashes = owners(of: id).map(\.1.crashes)
+        work.buildLabels = sharers.map(\.limits.labels)
+        work.crashes = sharers.map(\.crashes)
         if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
             guard !Task.isCancelled else { return }
             return handle(.failed(id, failure))

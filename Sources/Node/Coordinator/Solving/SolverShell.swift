@@ -50,7 +50,8 @@ package actor SolverShell {
     /// Vertices and builds that are held now; both 0 when no build runs.
     var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
 
-    func begin(_ build: BuildID, _ client: Client) {
+    func begin(_ client: Client) {
+        let build = client.identity.id
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
         for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
@@ -118,7 +119,7 @@ package actor SolverShell {
             waiting[build, default: [:]][edge, default: []].append(continuation)
             apply(
                 solver.handle(
-                    .requested(build: build, session: client.session?.id ?? build, graph: graph, edges: [edge])))
+                    .requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge])))
             handle(.expected(build: build, seconds))
             guard !unknown.isEmpty else { return }
             jobs.start { [dispatcher] in
@@ -152,12 +153,14 @@ package actor SolverShell {
     /// The result that this node has recorded under a key; nil when it has none.
     nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
 
-    /// The clients behind what another node runs for this one: `asker` is a vertex that was given away, or a build.
+    /// The clients behind what another node runs for this one.
     ///
     /// Nil when none of them is left.
-    package func session(of asker: String) -> (any StepSession)? {
-        guard let id = Self.vertex(named: asker) else { return clients[asker]?.session }
-        return session(of: id)
+    package func session(of requester: Requester) -> (any StepSession)? {
+        switch requester {
+        case .build(let id): clients[id]?.session
+        case .vertex(let id): session(of: id)
+        }
     }
 
     /// The clients that wait for a vertex, as one; nil when there is none.
@@ -246,10 +249,6 @@ package actor SolverShell {
 
     static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
 
-    private static func vertex(named name: String) -> VertexID? {
-        guard let end = name.firstIndex(of: "/"), let digest = Digest(String(name[..<end])) else { return nil }
-        return VertexID(digest: digest, salt: String(name[name.index(after: end)...]))
-    }
 
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
         jobs.start(Self.name(of: id), for: owners(of: id).first?.1.scope) { await work(self) }
@@ -308,9 +307,7 @@ package actor SolverShell {
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
             let identity = try await CoordinatorDiskFull.explaining("its sources", at: contents.snapshots.root) {
-                try await sources.identify(vertex, for: reader) {
-                    feed.status(id: $0, name: $1, current: $2, total: $3, done: $4)
-                }
+                try await sources.identify(vertex, for: reader) { feed.status($0) }
             }
             handle(.sourceKeyed(id, identity.key, result: identity.result))
         } catch {

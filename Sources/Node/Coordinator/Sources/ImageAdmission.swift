@@ -27,9 +27,9 @@ extension SourceIdentification {
     }
 
     private func admit(_ vertex: Vertex, session: (any ClientSession)?, progress: BuildProgress) async throws {
-        let report: OperationContext.Progress = { id, name, current, total, done in
+        let report: OperationContext.Progress = { status in
             progress.begin(vertex.digest)
-            progress.status(of: vertex.digest, id: id, name: name, current: current, total: total, done: done)
+            progress.status(of: vertex.digest, status)
         }
         do {
             if let source = Self.repository(of: vertex) {

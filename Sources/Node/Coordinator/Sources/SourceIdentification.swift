@@ -91,11 +91,11 @@ struct SourceIdentification: Sendable {
         let chain = try await kept(for: reader, progress) { [request] in
             try await local.tree(request, hint: hint, session: session, waits: progress) { bytes in
                 received.withLock { $0 = bytes }
-                progress(label, "transferring", bytes, 0, false)
+                progress(ProgressStatus(label, action: "transferring", current: bytes))
             }
         }
         // The last word has the sum: who reads slowly may not get those before it.
-        progress(label, "transferring", received.withLock { $0 }, 0, true)
+        progress(ProgressStatus(label, action: "transferring", current: received.withLock { $0 }, isDone: true))
         records.noteUse(of: chain, .localSource, "local source for \(name)")
         return try contentIdentity(of: chain, kind: "local")
     }

@@ -14,7 +14,7 @@ struct SourceMetadata: Sendable {
     func resolve(
         _ source: Pb_SourceOp, platform: Platform, resolveMode: String, needsConfig: Bool,
         session: (any ClientSession)?,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> ResolvedSource {
         let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
         let name = parts.count > 1 ? String(parts[1]) : ""

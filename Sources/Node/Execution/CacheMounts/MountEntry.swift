@@ -127,7 +127,7 @@ struct MountUpdate {
     let mounts: ClusterMounts
     let mount: KeptMount
     var copies: MountCopies
-    var progress: OperationContext.Progress = { _, _, _, _, _ in }
+    var progress: OperationContext.Progress = { _ in }
     private let lockDeadline = ContinuousClock.now + MountUpdate.fileLockTimeout
 
     init(_ mount: KeptMount, of mounts: ClusterMounts) {
@@ -201,9 +201,9 @@ struct MountUpdate {
     private func merge(_ snapshot: KeptMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
         guard let snapshot else { return false }
         let line = "cache mount \(mount.facts.id): merging the changes of \(mounts.dialer.name(of: holder))"
-        progress(line, "", 0, 0, false)
+        progress(.started(line))
         defer {
-            progress(line, "", 0, 0, true)
+            progress(.done(line))
             mounts.jobs.start { [mounts] in await mounts.tidyAside() }
         }
         try await mount.inTurn {

@@ -39,7 +39,7 @@ final class SharedRun: Sendable {
         /// Bounded by what a step's output may be.
         var logs: [(stream: Int, bytes: [UInt8])] = []
         /// The latest word on each thing.
-        var statuses: [(id: String, name: String, current: Int64, total: Int64, done: Bool)] = []
+        var statuses: [ProgressStatus] = []
     }
 
     private let outcome = Promise<StepRequest.Outcome>()
@@ -73,11 +73,11 @@ final class SharedRun: Sendable {
             log: { [self] stream, bytes in
                 tell({ $0.logs.append((stream, bytes)) }) { $0.log(stream, bytes) }
             },
-            progress: { [self] id, name, current, total, done in
+            progress: { [self] status in
                 tell({ state in
-                    state.statuses.removeAll { $0.id == id }
-                    state.statuses.append((id, name, current, total, done))
-                }) { $0.progress(id, name, current, total, done) }
+                    state.statuses.removeAll { $0.id == status.id }
+                    state.statuses.append(status)
+                }) { $0.progress(status) }
             })
     }
 
@@ -113,7 +113,7 @@ final class SharedRun: Sendable {
             guard let number = state.audience.join() else { return nil }
             if state.hasStarted { follower.observer.started() }
             for status in state.statuses {
-                follower.observer.progress(status.id, status.name, status.current, status.total, status.done)
+                follower.observer.progress(status)
             }
             for log in state.logs { follower.observer.log(log.stream, log.bytes) }
             state.followers.append((number, follower))

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Cluster
 internal import ClusterCache
 internal import Interfaces
@@ -22,7 +23,7 @@ extension Executor {
         _ execution: StepRequest, _ observer: StepRequest.Observer, _ body: @Sendable (StepShare) async throws -> T
     ) async throws -> T {
         var request = SlotRequest(
-            build: execution.build, isFromPeer: execution.priority == .peer, priority: execution.buildPriority)
+            build: execution.build.id, isFromPeer: execution.priority == .peer, priority: execution.build.priority)
         switch execution.operation.op {
         case .exec:
             request.name = RunTimeEstimates.coarse(execution.name)
@@ -104,14 +105,14 @@ extension Executor {
                 case .emptyNode: "waiting for the other steps on \(node) to end, to run alone"
                 case .otherStep: "waiting for another step, which needs the memory of \(node)"
                 }
-            observer.progress(line + Self.naming(holders), "", 0, 0, isOver)
+            observer.progress(ProgressStatus(line + Self.naming(holders), isDone: isOver))
         }
     }
 
     private static func naming(_ holders: [BuildID]) -> String {
         guard !holders.isEmpty else { return "" }
         // Clients choose their references.
-        let names = holders.prefix(holdersNamedMax).map { BuildScope.line($0, bytesMax: referenceBytesMax) }
+        let names = holders.prefix(holdersNamedMax).map { BuildScope.line($0.rawValue, bytesMax: referenceBytesMax) }
         let rest = holders.count > names.count ? " and \(holders.count - names.count) more" : ""
         return "; slots are held by \(holders.count == 1 ? "build" : "builds") " + names.joined(separator: ", ") + rest
     }

@@ -6,8 +6,9 @@ extension Executor {
     package func executeInSpan(
         _ execution: StepRequest, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
-        // An asker is the vertex's digest and, behind a slash, its salt.
-        guard var span = Span.begin(execution.name, ["vertex": String(execution.asker.prefix { $0 != "/" })]) else {
+        var attributes: [String: String] = [:]
+        if case .vertex(let id) = execution.requester { attributes["vertex"] = "\(id.digest)" }
+        guard var span = Span.begin(execution.name, attributes) else {
             return try await execute(execution, observer)
         }
         var failure: String?

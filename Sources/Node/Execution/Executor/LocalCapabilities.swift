@@ -30,7 +30,7 @@ package final class LocalCapabilities: Sendable {
     }
 
     /// The entitlements that this node's operator allows.
-    package var entitlements: [String] { configured.capabilities.entitlements }
+    package var entitlements: [Entitlement] { configured.capabilities.entitlements }
 
     /// The description of this node, without its load.
     package var node: NodeInfo {
@@ -68,7 +68,7 @@ package final class LocalCapabilities: Sendable {
         var constraints = execution.constraints
         constraints.excludedNodes = []
         if case .exec(let exec) = execution.operation.op {
-            constraints.entitlements = exec.requiredEntitlements.filter(execution.entitlements.contains)
+            constraints.entitlements = exec.requiredEntitlements.filter(execution.build.entitlements.contains)
         }
         if constraints.needsNetwork, awaitsProbe { await steps.probeNetwork(maxAge: nil) }
         refresh(for: constraints)

@@ -10,9 +10,9 @@ internal import Synchronization
 /// One vertex to run on this node, for whoever asked.
 package struct StepRequest: Sendable {
     /// What the home node finds the step's clients by.
-    var asker: String
-    /// The build that it runs for first, by which nodes share out their slots and know a build that ignores the cache.
-    var build: BuildID
+    var requester: Requester
+    /// The first build that requested the step, with the highest priority of all builds that share it.
+    var build: BuildIdentity
     var coordinator: PeerID
     var operation: Pb_Op
     var resources: Pb_LinuxResources?
@@ -20,7 +20,6 @@ package struct StepRequest: Sendable {
     var key: CacheKey
     var aliases: [CacheKey]
     var inputs: [Assignment.Input]
-    var entitlements: Set<String>
     var session: (any StepSession)?
     /// Tells whether the peer that asked was lost, or the build has moved to another home.
     package var link: RequesterConnection?
@@ -40,8 +39,6 @@ package struct StepRequest: Sendable {
     /// As in `OperationContext`.
     package var resetMounts: Set<String> = []
     var priority: Slots.Priority
-    /// That of the most urgent build that wanted it when it was placed.
-    package var buildPriority = BuildPriority.normal
     /// The times that its home expects; nil when that has not said.
     package var outlook: DurationEstimate?
     /// What later vertices of the segment read and that exists already: it may come while this one runs.
@@ -54,12 +51,12 @@ package struct StepRequest: Sendable {
     package var constraints = PlacementConstraints()
 
     package init(
-        asker: String, build: BuildID, coordinator: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
-        key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input], entitlements: Set<String>,
+        requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op, resources: Pb_LinuxResources?, name: String,
+        key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input],
         session: (any StepSession)?, ignoresCache: Bool, priority: Slots.Priority, prefetch: [SnapshotSelection] = [],
         isDebuggable: Bool = false
     ) {
-        self.asker = asker
+        self.requester = requester
         self.build = build
         self.coordinator = coordinator
         self.operation = operation
@@ -68,7 +65,6 @@ package struct StepRequest: Sendable {
         self.key = key
         self.aliases = aliases
         self.inputs = inputs
-        self.entitlements = entitlements
         self.session = session
         self.ignoresCache = ignoresCache
         self.priority = priority
@@ -95,7 +91,7 @@ package struct StepRequest: Sendable {
 
         /// Tells the coordinators that the step's process starts on `node` (`StepAttempt`).
         func beginAttempt(on node: PeerID, named name: String) {
-            progress(name, StepAttempt.statusName, Int64(bitPattern: node.rawValue), 0, false)
+            progress(ProgressStatus(name, action: StepAttempt.statusName, current: Int64(bitPattern: node.rawValue)))
         }
     }
 

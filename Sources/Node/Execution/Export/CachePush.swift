@@ -15,7 +15,7 @@ package struct CachePush: Sendable {
 
     /// Layers for one `--cache-to` of a build.
     package struct Request: Sendable {
-        package var build: BuildID
+        package var build: BuildIdentity
         /// The cache as the client has named it.
         package var cache: CacheOption
         package var layers: [LayerDescriptor]
@@ -24,7 +24,7 @@ package struct CachePush: Sendable {
         package var session: (any StepSession)?
 
         package init(
-            build: BuildID, cache: CacheOption, layers: [LayerDescriptor], holders: [PeerID],
+            build: BuildIdentity, cache: CacheOption, layers: [LayerDescriptor], holders: [PeerID],
             session: (any StepSession)?
         ) {
             self.build = build
@@ -83,9 +83,9 @@ package struct CachePush: Sendable {
         guard let blob = blobs.first else { return nil }
         let descriptor = described(blob)
         let id = "writing layer \(descriptor.digest)"
-        progress(id, "", 0, 0, false)
+        progress(.started(id))
         try await writer.write(descriptor) { try await exporter.source(of: blob) }
-        progress(id, "", 0, 0, true)
+        progress(.done(id))
         return descriptor
     }
 

@@ -25,7 +25,7 @@ package struct CachePushService: Sendable {
     /// Writes for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
-        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+        try await BuildScope.joining(message.build.id, traceparent: message.traceparent) {
             try await serve(try request(message), on: stream)
         }
     }
@@ -37,15 +37,8 @@ package struct CachePushService: Sendable {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 defer { continuation.finish() }
-                let outcome = await outcome(of: request) { id, name, current, total, done in
-                    continuation.yield(
-                        .with {
-                            $0.progress.id = id
-                            $0.progress.name = name
-                            $0.progress.current = current
-                            $0.progress.total = total
-                            $0.progress.done = done
-                        })
+                let outcome = await outcome(of: request) { status in
+                    continuation.yield(.with { $0.progress = PeerMessage.progress(status) })
                 }
                 continuation.yield(outcome)
             }
@@ -90,9 +83,9 @@ package struct CachePushService: Sendable {
         }
         let coordinator = PeerID(rawValue: message.coordinator)
         return CachePush.Request(
-            build: message.build, cache: CacheOption(type: message.type, attributes: message.attributes),
+            build: PeerMessage.identity(message.build), cache: CacheOption(type: message.type, attributes: message.attributes),
             layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
-            session: message.hasSession_p ? RemoteSession(asker: message.build, coordinator: coordinator, dialer: dialer) : nil)
+            session: message.hasSession_p ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: coordinator, dialer: dialer) : nil)
     }
 
     /// Has a peer write layers that it holds.
@@ -106,7 +99,7 @@ package struct CachePushService: Sendable {
             defer { stream.reset() }
             try await stream.send(
                 Peerbuild_Peer_V1_CachePushRequest.with {
-                    $0.build = request.build
+                    $0.build = PeerMessage.identity(request.build)
                     $0.traceparent = BuildScope.traceparent
                     $0.coordinator = dialer.selfID.rawValue
                     $0.hasSession_p = request.session != nil
@@ -116,8 +109,7 @@ package struct CachePushService: Sendable {
                 })
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_CachePushEvent.self).event {
-                case .progress(let status):
-                    progress(status.id, status.name, status.current, status.total, status.done)
+                case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return try Self.blobs(done, of: request)
                 case .failed(let failure): throw PeerMessage.failure(failure)
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")

@@ -1,6 +1,6 @@
 internal import Cluster
 package import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import Exporters
 package import ImageSource
 package import Interfaces
@@ -42,7 +42,7 @@ package struct ImagePush: Sendable {
 
     /// What is pushed, and for whom.
     package struct Request: Sendable {
-        package var build: BuildID
+        package var build: BuildIdentity
         package var items: [Item]
         package var attributes: [String: String]
         package var metadata: [String: [UInt8]]
@@ -56,7 +56,7 @@ package struct ImagePush: Sendable {
         var coordinator: PeerID?
 
         package init(
-            build: BuildID, items: [Item], attributes: [String: String], metadata: [String: [UInt8]],
+            build: BuildIdentity, items: [Item], attributes: [String: String], metadata: [String: [UInt8]],
             isMultiPlatform: Bool, session: (any StepSession)?
         ) {
             self.build = build

@@ -29,7 +29,7 @@ package struct ImagePushService: Sendable {
     /// Exports for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
-        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+        try await BuildScope.joining(message.build.id, traceparent: message.traceparent) {
             try await serve(try Self.request(message, dialer), on: stream)
         }
     }
@@ -40,15 +40,8 @@ package struct ImagePushService: Sendable {
         try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExportEvent?.self) { group in
             group.addTask {
                 defer { continuation.finish() }
-                return await result(of: request) { id, name, current, total, done in
-                    continuation.yield(
-                        .with {
-                            $0.progress.id = id
-                            $0.progress.name = name
-                            $0.progress.current = current
-                            $0.progress.total = total
-                            $0.progress.done = done
-                        })
+                return await result(of: request) { status in
+                    continuation.yield(.with { $0.progress = PeerMessage.progress(status) })
                 }
             }
             group.addTask {
@@ -96,7 +89,7 @@ package struct ImagePushService: Sendable {
         guard let exportToClient, let trees, let coordinator = request.coordinator else {
             throw PeerCallError.malformed("an export of type \(request.exporter), which this node does not send")
         }
-        let client = RemoteClient(build: request.build, coordinator: coordinator, dialer: dialer, trees: trees)
+        let client = RemoteClient(build: request.build.id, coordinator: coordinator, dialer: dialer, trees: trees)
         return try await exportToClient(request, client, progress)
     }
 
@@ -117,9 +110,9 @@ package struct ImagePushService: Sendable {
         }
         let session =
             message.hasSession_p
-            ? RemoteSession(asker: message.build, coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
+            ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
         var request = ImagePush.Request(
-            build: message.build, items: items, attributes: message.attributes,
+            build: PeerMessage.identity(message.build), items: items, attributes: message.attributes,
             metadata: metadata, isMultiPlatform: message.platforms, session: session)
         request.coordinator = PeerID(rawValue: message.coordinator)
         if !message.exporter.isEmpty { request.exporter = message.exporter }
@@ -141,8 +134,7 @@ package struct ImagePushService: Sendable {
             try await stream.send(message(request))
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
-                case .progress(let status):
-                    progress(status.id, status.name, status.current, status.total, status.done)
+                case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return (done.response, PeerMessage.moved(done))
                 case .failed(let failure) where failure.blame == FailureCause.work.code: throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
@@ -156,7 +148,7 @@ package struct ImagePushService: Sendable {
 
     private func message(_ request: ImagePush.Request) -> Peerbuild_Peer_V1_ExportRequest {
         .with {
-            $0.build = request.build
+            $0.build = PeerMessage.identity(request.build)
             $0.traceparent = BuildScope.traceparent
             $0.coordinator = dialer.selfID.rawValue
             $0.hasSession_p = request.session != nil

@@ -19,8 +19,8 @@ final class RemoteClient: ClientSession {
     private let trees: any TreeSender
 
     init(build: BuildID, coordinator: PeerID, dialer: any PeerDialer, trees: any TreeSender) {
-        id = build
-        services = RemoteSession(asker: build, coordinator: coordinator, dialer: dialer)
+        id = build.rawValue
+        services = RemoteSession(requester: .build(build), coordinator: coordinator, dialer: dialer)
         self.coordinator = coordinator
         self.dialer = dialer
         self.trees = trees
@@ -76,7 +76,7 @@ final class RemoteClient: ClientSession {
             defer { stream.reset() }
             try await stream.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
-                    $0.build = id
+                    $0.requester = PeerMessage.requester(.build(BuildID(id)))
                     $0.ask = ask
                     $0.metadata = metadata
                 })

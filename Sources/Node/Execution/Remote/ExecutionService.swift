@@ -22,11 +22,11 @@ package struct ExecutionService: Sendable {
     package let executor: Executor
     let dialer: any PeerDialer
     /// The clients of this node's own builds that are behind an asker; nil when they have gone.
-    let clients: @Sendable (_ asker: String) async -> (any StepSession)?
+    let clients: @Sendable (Requester) async -> (any StepSession)?
 
     package init(
         executor: Executor, dialer: any PeerDialer,
-        clients: @escaping @Sendable (_ asker: String) async -> (any StepSession)?
+        clients: @escaping @Sendable (Requester) async -> (any StepSession)?
     ) {
         self.executor = executor
         self.dialer = dialer
@@ -36,13 +36,13 @@ package struct ExecutionService: Sendable {
     /// Runs the vertex that a peer sends, or lets the peer join the run of its key here, until the stream ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
-        // Homes of earlier versions name the build only as the group.
-        let build = request.reference.isEmpty ? request.group : request.reference
-        try await BuildScope.joining(build, traceparent: request.traceparent) { try await serve(request, on: stream) }
+        try await BuildScope.joining(request.build.id, traceparent: request.traceparent) {
+            try await serve(request, on: stream)
+        }
     }
 
     private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
-        let session = await session(for: request)
+        let session = try await session(for: request)
         let link = RequesterConnection()
         // Without an operation it asks to join the run of the key.
         guard request.operation.isEmpty else {
@@ -56,7 +56,6 @@ package struct ExecutionService: Sendable {
             if request.movable {
                 execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
             }
-            execution.buildPriority = BuildPriority(code: request.priority)
             if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
             if !request.keyInBuild.isEmpty {
                 execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
@@ -83,12 +82,12 @@ package struct ExecutionService: Sendable {
         }
     }
 
-    private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async -> (any StepSession)? {
+    private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async throws -> (any StepSession)? {
         guard request.hasSession_p else { return nil }
-        let (asker, coordinator) = (request.build, PeerID(rawValue: request.coordinator))
-        guard coordinator == dialer.selfID else { return RemoteSession(asker: asker, coordinator: coordinator, dialer: dialer) }
+        let (requester, coordinator) = (try PeerMessage.requester(request.requester), PeerID(rawValue: request.coordinator))
+        guard coordinator == dialer.selfID else { return RemoteSession(requester: requester, coordinator: coordinator, dialer: dialer) }
         // A peer that waits for a run of this node may do so for one of this node's own builds.
-        return await clients(asker)
+        return await clients(requester)
     }
 
     /// Sends what a run shows, then its outcome.
@@ -133,12 +132,13 @@ package struct ExecutionService: Sendable {
         let operation = try Pb_Op(serializedBytes: request.operation)
         try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
         return StepRequest(
-            asker: request.build, build: request.group, coordinator: PeerID(rawValue: request.coordinator),
+            requester: try PeerMessage.requester(request.requester), build: PeerMessage.identity(request.build),
+            coordinator: PeerID(rawValue: request.coordinator),
             operation: operation,
             resources: request.resources.isEmpty ? nil : try Pb_LinuxResources(serializedBytes: request.resources),
             name: request.name, key: CacheKey(try PeerMessage.digest(request.key)),
             aliases: try request.aliases.map { CacheKey(try PeerMessage.digest($0)) },
-            inputs: try request.inputs.map(PeerMessage.input), entitlements: Set(request.entitlements),
+            inputs: try request.inputs.map(PeerMessage.input),
             session: session,
             ignoresCache: request.ignoresCache, priority: .peer,
             prefetch: try request.prefetch.prefix(prefetchMax).map(PeerMessage.prefetch),

@@ -36,7 +36,8 @@ package struct RemoteExecution: Sendable {
         _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer, joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
         let request = Peerbuild_Peer_V1_ExecuteRequest.with {
-            $0.build = execution.asker
+            $0.requester = PeerMessage.requester(execution.requester)
+            $0.build = PeerMessage.identity(execution.build)
             $0.coordinator = execution.coordinator.rawValue
             $0.key = Data(execution.key.digest.bytes)
             $0.hasSession_p = execution.session != nil
@@ -50,7 +51,7 @@ package struct RemoteExecution: Sendable {
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
     ) async throws -> StepRequest.Outcome? {
         var request = request
-        (request.traceparent, request.reference) = (BuildScope.traceparent, BuildScope.current?.build ?? "")
+        request.traceparent = BuildScope.traceparent
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
             defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }
@@ -63,8 +64,7 @@ package struct RemoteExecution: Sendable {
                 case .busy(false): continue
                 case .started: observer.started()
                 case .log(let log): observer.log(Int(log.stream), [UInt8](log.bytes))
-                case .progress(let progress):
-                    observer.progress(progress.id, progress.name, progress.current, progress.total, progress.done)
+                case .progress(let progress): observer.progress(PeerMessage.progress(progress))
                 case .finished(let finished):
                     return .finished(
                         try PeerMessage.record(finished.record), merged: finished.merged,
@@ -96,21 +96,19 @@ package struct RemoteExecution: Sendable {
 
     private func request(_ execution: StepRequest) throws -> Peerbuild_Peer_V1_ExecuteRequest {
         try .with {
-            $0.build = execution.asker
-            $0.group = execution.build
+            $0.requester = PeerMessage.requester(execution.requester)
+            $0.build = PeerMessage.identity(execution.build)
             $0.coordinator = execution.coordinator.rawValue
             $0.operation = try execution.operation.serializedBytes()
             $0.name = execution.name
             $0.key = Data(execution.key.digest.bytes)
             $0.aliases = execution.aliases.map { Data($0.digest.bytes) }
             $0.inputs = execution.inputs.map(PeerMessage.input)
-            $0.entitlements = execution.entitlements.sorted()
             if let resources = execution.resources { $0.resources = try resources.serializedBytes() }
             $0.ignoresCache = execution.ignoresCache
             ($0.refreshes, $0.generation) = (execution.refreshes, execution.generation)
             ($0.lineage, $0.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
             if let key = execution.keyInBuild { $0.keyInBuild = Data(key.digest.bytes) }
-            $0.priority = Int32(execution.buildPriority.rawValue)
             if let outlook = execution.outlook { $0.outlook = PeerMessage.outlook(outlook) }
             $0.debuggable = execution.leftovers != nil
             $0.resetMounts = execution.resetMounts.sorted()

@@ -12,13 +12,13 @@ final class RemoteSession: StepSession {
     /// A client has 60 s, as it may ask its user for a password, and the home node may have to ask a second one.
     private static let answerLimit = Duration.seconds(130)
 
-    private let asker: String
+    private let requester: Requester
     private let coordinator: PeerID
     private let dialer: any PeerDialer
 
-    /// `asker` is what the home node finds the clients by: a vertex that it gave away, or a build.
-    init(asker: String, coordinator: PeerID, dialer: any PeerDialer) {
-        self.asker = asker
+    /// `requester` is what the home node finds the clients by: a vertex that it gave away, or a build.
+    init(requester: Requester, coordinator: PeerID, dialer: any PeerDialer) {
+        self.requester = requester
         self.coordinator = coordinator
         self.dialer = dialer
     }
@@ -53,7 +53,7 @@ final class RemoteSession: StepSession {
         let stream = try await dialer.open(.session, to: coordinator)
         try await stream.send(
             Peerbuild_Peer_V1_SessionRequest.with {
-                $0.build = asker
+                $0.requester = PeerMessage.requester(requester)
                 $0.sshAgent = id
             })
         return StreamDuplex(stream)
@@ -62,7 +62,7 @@ final class RemoteSession: StepSession {
     private func ask(
         _ fill: @escaping @Sendable (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
-        let (dialer, coordinator, asker) = (dialer, coordinator, asker)
+        let (dialer, coordinator, requester) = (dialer, coordinator, requester)
         let reply = try await withTimeLimit(
             Self.answerLimit, orThrow: PeerCallError.timedOut(service: PeerService.session.rawValue, coordinator)
         ) {
@@ -70,7 +70,7 @@ final class RemoteSession: StepSession {
             return try await withTaskCancellationHandler {
                 defer { stream.reset() }
                 var request = Peerbuild_Peer_V1_SessionRequest()
-                request.build = asker
+                request.requester = PeerMessage.requester(requester)
                 fill(&request)
                 try await stream.send(request)
                 await stream.finish()

@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 internal import Interfaces
 package import Solver
 internal import Synchronization

@@ -124,7 +124,7 @@ package final class HTTPSource: Sendable {
         for (name, value) in attributes.headers.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
         let authorization = try await authorization(url, attributes: attributes, context: context)
         if let authorization { request.set("Authorization", authorization) }
-        request.waiting = { text, isOver in context.progress(text, "waiting", 0, 0, isOver) }
+        request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
         do {
             if let known, try await isUnchanged(known, request) { return known }
             var entry = try await download(request, known: known, context: context)
@@ -155,10 +155,10 @@ package final class HTTPSource: Sendable {
         let progress = context.progress
         try await session.openUpload(path: path) { bytes in
             try writer.write(bytes)
-            progress("receiving the context", "", writer.written, 0, false)
+            progress(ProgressStatus("receiving the context", current: writer.written))
         }
         let digest = try writer.commit()
-        progress("receiving the context", "", writer.written, writer.written, true)
+        progress(ProgressStatus("receiving the context", current: writer.written, total: writer.written, isDone: true))
         return digest
     }
 
@@ -241,10 +241,10 @@ package final class HTTPSource: Sendable {
         defer { writer.abort() }
         for try await piece in answer.body {
             try writer.write(piece)
-            context.progress(id, "", writer.written, total, false)
+            context.progress(ProgressStatus(id, current: writer.written, total: total))
         }
         let digest = try writer.commit()
-        context.progress(id, "", writer.written, writer.written, true)
+        context.progress(ProgressStatus(id, current: writer.written, total: writer.written, isDone: true))
         return HTTPCache.Entry(
             digest: digest, etag: answer.header("ETag"), lastModified: answer.header("Last-Modified"),
             disposition: answer.header("Content-Disposition"))

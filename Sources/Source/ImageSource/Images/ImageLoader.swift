@@ -243,7 +243,7 @@ package struct ImageLoader: Sendable {
         progress: @escaping OperationContext.Progress, fetch: () async throws -> Void
     ) async throws -> LayerDescriptor {
         let id = "extracting \(blob.digest)"
-        progress(id, "extracting", 0, 0, false)
+        progress(ProgressStatus(id, action: "extracting"))
         let span = Span.begin("extract", ["digest": "\(blob.digest)"])
         defer { span?.end() }
         let reader = try content.reader(of: blob.digest)
@@ -259,7 +259,7 @@ package struct ImageLoader: Sendable {
         }
         layer.diffID = diffID
         layer.blob = nil
-        progress(id, "extracting", 0, 0, true)
+        progress(ProgressStatus(id, action: "extracting", isDone: true))
         return layer
     }
 
@@ -279,7 +279,7 @@ package struct ImageLoader: Sendable {
         let id = blob.digest.description
         if content.contains(blob.digest) { return }
         if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) {
-            progress(id, "", blob.size, blob.size, true)
+            progress(ProgressStatus(id, current: blob.size, total: blob.size, isDone: true))
             return
         }
         try await receive(blob, from: provider, progress: progress)
@@ -305,17 +305,17 @@ package struct ImageLoader: Sendable {
         let id = blob.digest.description
         let writer = try content.ingest()
         defer { writer.abort() }
-        progress(id, "", 0, blob.size, false)
+        progress(ProgressStatus(id, total: blob.size))
         try await provider.read(blob) { bytes in
             guard writer.written + Int64(bytes.count) <= blob.size else {
                 throw ImageError.malformed(
                     provider.name, blob.digest, "longer than the \(blob.size) bytes of its descriptor")
             }
             try writer.write(bytes)
-            progress(id, "", writer.written, blob.size, false)
+            progress(ProgressStatus(id, current: writer.written, total: blob.size))
         }
         try writer.commit(expected: blob.digest)
-        progress(id, "", blob.size, blob.size, true)
+        progress(ProgressStatus(id, current: blob.size, total: blob.size, isDone: true))
     }
 
     /// Runs `body` over all items, at most `parallelMax` at once; results come in any order.

@@ -25,7 +25,7 @@ package struct SharedSource: Sendable {
 
     package init(
         reference: Reference, provider: any BlobProvider, credentials: any CredentialSource,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) {
         self.reference = reference
         self.provider = provider
@@ -61,7 +61,7 @@ struct SharedBlobs: BlobProvider {
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         // Documents are too small to be watched.
         var quiet = source
-        quiet.progress = { _, _, _, _, _ in }
+        quiet.progress = { _ in }
         try await sharing.bring(descriptor, from: quiet)
         return try loader.content.read(descriptor.digest, maximum: Int64(bytesMax))
     }

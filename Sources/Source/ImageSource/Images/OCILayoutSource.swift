@@ -37,7 +37,7 @@ package final class OCILayoutSource: Sendable {
     package func fetch(
         _ digest: Digest, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
         in provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         try attributes.check(digest, of: provider.name)
         let loaded = try await loader.load(Self.root(digest), for: platform, from: provider)

@@ -21,7 +21,7 @@ extension RegistryImageSource {
         credentials: any CredentialSource
     ) async throws -> AttestationChain {
         try await Self.explaining(reference) {
-            let access = access(reference, credentials) { _, _, _, _, _ in }
+            let access = access(reference, credentials) { _ in }
             let root = try await root(mode, access).0
             guard [MediaType.ociIndex, MediaType.dockerIndex].contains(root.mediaType) else {
                 return AttestationChain(root: root.digest, image: root.digest)

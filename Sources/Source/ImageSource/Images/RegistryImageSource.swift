@@ -32,7 +32,7 @@ package final class RegistryImageSource: Sendable {
     /// - Throws: `ImageError.unresolved` with the registry's reason.
     package func resolve(
         _ reference: Reference, platform: Platform, mode: ImageResolveMode = .standard,
-        credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> ResolvedImage {
         let span = Span.begin("resolving \(reference)")
         defer { span?.end() }
@@ -51,7 +51,7 @@ package final class RegistryImageSource: Sendable {
     /// The digest of what a reference names, after the registry has said that the session may have it.
     package func digest(
         of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Digest {
         try await Self.explaining(reference) {
             try await root(mode, access(reference, credentials, progress)).0.digest
@@ -63,7 +63,7 @@ package final class RegistryImageSource: Sendable {
     /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
     package func hasLogin(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
         if await resolutions.isPrivate(reference) { return true }
-        return try await !access(reference, credentials) { _, _, _, _, _ in }.logins().isEmpty
+        return try await !access(reference, credentials) { _ in }.logins().isEmpty
     }
 
     /// Brings one blob of a repository, as the session may have it, into the content store.
@@ -102,11 +102,11 @@ package final class RegistryImageSource: Sendable {
     package func fetch(
         _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
         credentials: any CredentialSource, isAdmitted: Bool = false, blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         let access = access(reference, credentials, progress)
         let id = "resolve \(reference)"
-        progress(id, "", 0, 0, false)
+        progress(.started(id))
         let root: Descriptor
         var warning: String?
         if isAdmitted, let digest = reference.digest {
@@ -114,10 +114,10 @@ package final class RegistryImageSource: Sendable {
         } else {
             (root, warning) = try await self.root(.standard, access)
         }
-        if let warning { progress("warning: " + warning, "", 0, 0, true) }
+        if let warning { progress(.done("warning: " + warning)) }
         try attributes.check(root.digest, of: reference.description)
         let loaded = try await loader.load(root, for: platform, from: access.provider)
-        progress(id, "", 0, 0, true)
+        progress(.done(id))
         var fetcher = blobFetcher
         if let sharing {
             fetcher = {
@@ -151,7 +151,7 @@ package final class RegistryImageSource: Sendable {
     ) -> Access {
         let credentials = NotedCredentials(credentials)
         let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
-            progress(text, "waiting", 0, 0, isOver)
+            progress(ProgressStatus(text, action: "waiting", isDone: isOver))
         }
         let blobs = RegistryBlobs(repository)
         let source = SharedSource(

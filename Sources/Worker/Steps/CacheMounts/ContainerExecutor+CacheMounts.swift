@@ -74,7 +74,7 @@ extension ContainerExecutor {
                 let use = CacheMountUse(
                     id: wish.id, key: wish.key, writes: positions.contains { !request.mounts[$0].readonly },
                     hasInitialContent: request.mounts[positions[0]].input >= 0,
-                    resetBy: isReset && !context.buildID.isEmpty ? context.buildID : nil, sources: sources)
+                    resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
                 let held = try await acquire(wish, use, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }

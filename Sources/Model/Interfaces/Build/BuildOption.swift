@@ -1,0 +1,38 @@
+package import ClusterModel
+
+/// One of PeerBuild's own options for a build.
+///
+/// It is the frontend option `peerbuild.NAME`, or else a build argument, because `docker buildx` can send nothing else.
+package struct BuildOption: Sendable {
+    package let text: String
+    /// Names the option or argument in error messages.
+    private let origin: String
+
+    /// Finds the option in a build's frontend attributes; nil if it is absent or empty.
+    package init?(_ name: String, argument: String, in attributes: [String: String]) {
+        if let value = attributes["peerbuild." + name], !value.isEmpty {
+            (text, origin) = (value, "--\(name) (option peerbuild.\(name))")
+        } else if let value = attributes["build-arg:" + argument], !value.isEmpty {
+            (text, origin) = (value, "build argument " + argument)
+        } else {
+            return nil
+        }
+    }
+
+    /// The error for an invalid value.
+    package func error(_ problem: String) -> BuildError { BuildError("\(origin): \(problem)") }
+}
+
+extension BuildPriority {
+    /// Reads the priority from a build's frontend attributes.
+    package init(attributes: [String: String]) throws(BuildError) {
+        guard let option = BuildOption("priority", argument: "PEERBUILD_PRIORITY", in: attributes) else {
+            self = .normal
+            return
+        }
+        guard let named = Self.allCases.first(where: { "\($0)" == option.text }) else {
+            throw option.error("\"\(option.text)\" is not a priority; use low, normal or high")
+        }
+        self = named
+    }
+}
