@@ -1,3 +1,4 @@
+import ClusterModel
 import Protos
 import Foundation
 import GRPCCore

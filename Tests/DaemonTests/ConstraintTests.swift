@@ -1,3 +1,4 @@
+import Cluster
 import CacheMap
 import ClusterModel
 import Coordinator

@@ -1,3 +1,4 @@
+import ClusterModel
 import Coordinator
 import LLB
 import Interfaces

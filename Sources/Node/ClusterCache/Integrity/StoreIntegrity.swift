@@ -7,7 +7,7 @@ internal import Interfaces
 package import Logging
 package import OCI
 internal import Snapshots
-package import Solver
+internal import Solver
 internal import Synchronization
 internal import Tasks
 

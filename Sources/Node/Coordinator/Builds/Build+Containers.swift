@@ -1,3 +1,4 @@
+internal import Execution
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel

@@ -1,3 +1,4 @@
+internal import ClusterCache
 internal import Cluster
 internal import ClusterModel
 package import DashboardModel

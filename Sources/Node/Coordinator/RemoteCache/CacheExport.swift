@@ -1,3 +1,6 @@
+internal import Exporters
+internal import ImageSource
+internal import Execution
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel

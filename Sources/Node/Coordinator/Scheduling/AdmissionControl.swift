@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Execution
 internal import LLB
 internal import Solver

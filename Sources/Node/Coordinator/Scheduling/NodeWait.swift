@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import ClusterModel
 internal import Gossip
 internal import LLB

@@ -1,3 +1,4 @@
+internal import ClusterCache
 internal import CacheMap
 internal import CacheMiss
 internal import ClusterModel

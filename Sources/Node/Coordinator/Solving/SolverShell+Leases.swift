@@ -1,3 +1,5 @@
+internal import Execution
+internal import ClusterCache
 internal import Cluster
 internal import ClusterModel
 internal import Interfaces

@@ -1,3 +1,5 @@
+internal import ClusterCache
+internal import Execution
 internal import CacheMap
 internal import Cluster
 internal import ClusterModel

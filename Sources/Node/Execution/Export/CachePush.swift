@@ -5,7 +5,7 @@ internal import Exporters
 package import Interfaces
 package import OCI
 internal import RemoteCache
-package import Solver
+internal import Solver
 
 /// Puts layers into a cache outside the cluster, on a node that has them.
 package struct CachePush: Sendable {
