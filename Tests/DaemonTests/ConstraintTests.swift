@@ -5,6 +5,7 @@ import Coordinator
 import LLB
 import OCI
 import Interfaces
+import Scheduler
 import Solver
 import Testing
 import Worker
@@ -42,7 +43,7 @@ struct ConstraintTests {
 
     @Test func `a privileged step runs on a node that allows it, whichever node coordinates`() async throws {
         try await TestCluster.with(3, change: Self.allowEntitlements) { cluster in
-            let both: Set = ["network.host", "security.insecure"]
+            let both: Set<Entitlement> = ["network.host", "security.insecure"]
             let insecure = try await executor("a", cluster, entitlements: both) { $0.exec.security = .insecure }
             #expect(insecure == "n2")
             let host = try await executor("b", cluster, entitlements: both) { $0.exec.network = .host }

@@ -191,7 +191,7 @@ struct PullingTests {
                 config: nil,
                 baseConfig: nil)
             let request = ImagePush.Request(
-                build: "b", items: [item], attributes: [:], metadata: [:], isMultiPlatform: false,
+                build: BuildIdentity(id: "b"), items: [item], attributes: [:], metadata: [:], isMultiPlatform: false,
                 session: nil)
             let outcome = try await push.run(request) { _ in }
             #expect(outcome.response["containerimage.digest"] != nil)

@@ -2,6 +2,7 @@ import ClusterModel
 import Coordinator
 import LLB
 import Interfaces
+import Scheduler
 import Solver
 import Testing
 

@@ -20,7 +20,7 @@ struct SharedRunTests {
             .init(
                 observer: .init(
                     started: { self.add("started") }, log: { self.add("\($0):" + String(decoding: $1, as: UTF8.self)) },
-                    progress: { id, _, current, _, done in self.add("\(id) \(current)\(done ? " done" : "")") }))
+                    progress: { self.add("\($0.id) \($0.current)\($0.isDone ? " done" : "")") }))
         }
 
         private func add(_ word: String) { words.withLock { $0.append(word) } }

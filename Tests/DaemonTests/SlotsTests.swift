@@ -1,4 +1,5 @@
 import ClusterModel
+import Scheduler
 import Solver
 import Synchronization
 import Testing
@@ -86,7 +87,7 @@ struct SlotsTests {
             while slots.current.running == 0 { await Task.yield() }
             for (number, name) in ["local 1", "peer 1", "local 2", "peer 2"].enumerated() {
                 group.addTask {
-                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local, for: name) {
+                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local, for: BuildID(name)) {
                         journal.add(name)
                     }
                 }
@@ -108,7 +109,7 @@ struct SlotsTests {
             let line = (1...4).map { "wide \($0)" } + ["one 1", "two 1", "one 2"]
             for (number, name) in line.enumerated() {
                 group.addTask {
-                    try await slots.withSlot(.local, for: String(name.prefix(3))) { journal.add(name) }
+                    try await slots.withSlot(.local, for: "\(name.prefix(3))") { journal.add(name) }
                 }
                 while slots.current.queued <= number { await Task.yield() }
             }

@@ -1,3 +1,4 @@
+import Interfaces
 import Archive
 import ClusterModel
 import ContentStore
@@ -26,8 +27,8 @@ import Testing
             let reports = Mutex<[String]>([])
             let chain = try await node.source.fetch(
                 base.reference, platform: .host, credentials: AnonymousAccess(),
-                progress: { id, _, _, _, done in
-                    if done { reports.withLock { $0.append(id) } }
+                progress: { status in
+                    if status.isDone { reports.withLock { $0.append(status.id) } }
                 })
             #expect(chain.layers.map(\.diffID) == base.diffIDs)
             #expect(chain.layers.map { $0.blob?.digest } == base.layers.map(\.digest))

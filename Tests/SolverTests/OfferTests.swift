@@ -180,7 +180,7 @@ import Testing
         world.failing = ["c"]
         var builder = GraphBuilder()
         let c = try builder.graph(for: builder.run("c", on: builder.source("docker-image://base@2")))
-        for build in ["b2", "b3"] {
+        for build: BuildID in ["b2", "b3"] {
             try world.request(build, c)
             world.settle()
             #expect(world.failed[build]?.exitCode == 3)

@@ -15,6 +15,7 @@ internal import Interfaces
 package import Logging
 internal import OCI
 internal import Registry
+internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import Synchronization

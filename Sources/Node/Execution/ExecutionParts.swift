@@ -8,6 +8,7 @@ package import ImageSource
 package import Interfaces
 package import Logging
 package import Registry
+internal import Scheduler
 internal import Solver
 package import Worker
 

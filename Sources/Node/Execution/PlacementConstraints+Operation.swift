@@ -2,6 +2,7 @@ package import ClusterModel
 internal import GarbageCollection
 package import LLB
 internal import OCI
+internal import Scheduler
 package import Solver
 
 extension PlacementConstraints {

@@ -2,6 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 
 /// What a home node does for its builds: it stands in for `SolverShell`, `RecordIndex`, `SchedulerShell`, `StepTimes` and `Dispatcher`.
@@ -120,7 +121,7 @@ final class SimulatedCoordinator {
     }
 
     private func end(_ name: BuildID, _ result: Result<Assignment.Input, VertexFailure>) {
-        guard let index = builds.firstIndex(where: { $0.number == Int(name) }) else { return }
+        guard let index = builds.firstIndex(where: { $0.number == Int(name.rawValue) }) else { return }
         world.audit.note(end: result, of: name)
         world.ended(builds.remove(at: index))
         node.after(.milliseconds(100)) { self.tell(.released(build: name)) }

@@ -55,7 +55,7 @@ extension ImageExporter {
         let sources = origins.filter { $0.host == repository.reference.host }.map(\.repository)
         let report = progress
         try await repository.upload(blob, mountSources: sources) {
-            report(blob.digest.description, "", $0, blob.size, $0 == blob.size)
+            report(ProgressStatus(blob.digest.description, current: $0, total: blob.size, isDone: $0 == blob.size))
         } from: {
             try await require(blob, origins: origins)
             let reader = try content.reader(of: blob.digest)

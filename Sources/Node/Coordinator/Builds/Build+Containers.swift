@@ -2,6 +2,7 @@ internal import Execution
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import Interfaces
 internal import LLB
 internal import Worker

@@ -1,11 +1,12 @@
 package import Cluster
 package import ClusterCache
 package import ClusterModel
-package import Execution
+internal import Execution
 internal import Gossip
 internal import Interfaces
 package import Logging
 internal import OCI
+internal import Scheduler
 package import Snapshots
 internal import Solver
 internal import Synchronization

@@ -1,6 +1,7 @@
 internal import ClusterCache
 internal import CacheMap
 internal import CacheMiss
+internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
 internal import Interfaces

@@ -7,6 +7,7 @@ internal import Interfaces
 internal import LLB
 internal import Logging
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import Telemetry
 

@@ -1,7 +1,9 @@
 internal import Execution
 internal import ClusterCache
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import Interfaces
 internal import OCI
 internal import Solver

@@ -1,6 +1,7 @@
 internal import ClusterCache
 internal import CacheMap
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Gossip
 internal import Interfaces

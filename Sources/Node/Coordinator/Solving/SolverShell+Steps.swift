@@ -2,7 +2,9 @@ internal import ClusterCache
 internal import Execution
 internal import CacheMap
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import Interfaces
 internal import LLB
 internal import Logging

@@ -1,6 +1,6 @@
 package import CacheMap
-internal import Cluster
-internal import ClusterCache
+package import Cluster
+package import ClusterCache
 package import ClusterModel
 internal import Execution
 package import Interfaces

@@ -1,3 +1,5 @@
+internal import Cluster
+internal import ClusterModel
 internal import Solver
 internal import Telemetry
 

@@ -6,6 +6,7 @@ internal import Foundation
 package import Interfaces
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
@@ -202,16 +203,7 @@ final class StepEventQueue: Sendable {
                         $0.log.bytes = Data(bytes)
                     })
             },
-            progress: { [self] id, name, current, total, done in
-                add(
-                    .with {
-                        $0.progress.id = id
-                        $0.progress.name = name
-                        $0.progress.current = current
-                        $0.progress.total = total
-                        $0.progress.done = done
-                    })
-            })
+            progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) })
     }
 
     func add(_ event: Event) {

@@ -1,5 +1,6 @@
 package import ClusterModel
 internal import Interfaces
+package import Scheduler
 package import Solver
 internal import Synchronization
 
