@@ -38,7 +38,7 @@ import Testing
             return try builder.graph(for: builder.copy("/f", from: plain, onto: uncached))
         }
         // The marks of both inputs count, whichever sorts first.
-        for session in ["a", "z"] { try world.request(session, try graph(), session: session) }
+        for session in ["a", "z"] { try world.request(BuildID(session), try graph(), session: session) }
         world.settle()
         #expect(world.ran.filter { $0 == "make" }.count == 1)
         let copies = world.outcomes.keys.filter { world.command($0) == "copy /f /" }
@@ -82,11 +82,11 @@ import Testing
     /// A step over a file of a directory of which each target reads others too.
     private static func target(_ name: BuildID, step: String = "make id") throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let context = builder.source("local://context", ["local.session": "s", "local.followpaths": name])
+        let context = builder.source("local://context", ["local.session": "s", "local.followpaths": name.rawValue])
         let base = builder.source("docker-image://base@1")
         let copied = builder.copy("/src", from: context, onto: base, ignoreCache: true)
         let made = builder.run(step, on: copied, ignoreCache: true)
-        return try builder.graph(for: builder.copy("/" + name, from: context, onto: made, ignoreCache: true))
+        return try builder.graph(for: builder.copy("/\(name)", from: context, onto: made, ignoreCache: true))
     }
 
     @Test(arguments: UInt64(0)..<16, [false, true])

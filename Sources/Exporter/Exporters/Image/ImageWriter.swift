@@ -1,3 +1,4 @@
+internal import GoFormats
 package import ImageSource
 internal import ClusterModel
 internal import ContentStore
@@ -13,13 +14,12 @@ internal import Telemetry
 ///
 /// The same input gives the same digests on every node: times come from the layers, archives are canonical,
 /// compression is deterministic and base layers keep their bytes.
-package struct ImageExporter: Sendable {
-    /// Which form of image is wanted.
-    package enum Kind: String, Sendable {
-        case image
-        case oci
-        case docker
-    }
+package struct ImageWriter: Sendable {
+    /// The attributes that all image exporters support.
+    static let attributes: Set = [
+        "name", "oci-mediatypes", "oci-artifact", "attestation-inline", "source-date-epoch", "compression",
+        "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
+    ]
 
     let content: ContentStore
     let snapshots: SnapshotStore
@@ -51,7 +51,7 @@ package struct ImageExporter: Sendable {
     /// Packs layers and writes configs, manifests and index into the content store.
     ///
     /// Blobs of base layers may still be missing afterwards; writing the image fetches them.
-    package func assemble(_ input: ExportInput, kind: Kind) async throws -> AssembledImage {
+    func assemble(_ input: ExportInput, kind: ExporterType) async throws -> AssembledImage {
         guard !input.items.isEmpty else { throw ExportError.unsupported("there is no result to export as an image") }
         guard kind != .docker || !input.isMultiPlatform else {
             throw ExportError.unsupported(
@@ -106,7 +106,7 @@ package struct ImageExporter: Sendable {
         progress(.done("exporting layers"))
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
-            baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp.text(seconds: $0) },
+            baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
             baseHistory: base?.history ?? [], inlineCache: item.inlineCache ?? input.inlineCache(for: item))
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes
