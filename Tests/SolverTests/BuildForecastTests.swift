@@ -1,3 +1,4 @@
+import ClusterModel
 import LLB
 import OCI
 import Solver

@@ -1,4 +1,5 @@
 package import ClusterModel
+package import Solver
 
 /// A step that wants a slot, with everything that its place in line depends on.
 package struct SlotRequest: Hashable, Sendable {
