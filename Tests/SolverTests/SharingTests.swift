@@ -121,7 +121,7 @@ import Testing
         world.settle()
         let running = try #require(world.holding.first?.vertex)
         let waiting = world.solver.builds(of: running)[0] == "web" ? "api" : "web"
-        try world.request(BuildID("late"), try Self.target(waiting))
+        try world.request("late", try Self.target(BuildID(waiting)))
         world.settle()
         world.held = []
         for name: BuildID in ["web", "api"] { world.send(.released(build: name)) }

@@ -1,3 +1,4 @@
+internal import Scheduler
 internal import ClusterCache
 internal import Execution
 internal import CacheMap

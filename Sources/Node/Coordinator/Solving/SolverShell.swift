@@ -1,6 +1,7 @@
+internal import Scheduler
 package import CacheMap
 package import Cluster
-package import ClusterCache
+internal import ClusterCache
 package import ClusterModel
 internal import Execution
 package import Interfaces

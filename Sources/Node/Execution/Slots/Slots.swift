@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Interfaces
 package import Scheduler
-package import Solver
+internal import Solver
 internal import Synchronization
 
 /// The right to do one kind of work, such as to run steps, a bounded number at a time: carries out what `SlotQueue` decides.
