@@ -30,7 +30,7 @@ private final class StoredCount: Sendable {
     let value = Atomic<Int>(0)
 }
 
-@Suite struct `The record store` {
+@Suite struct RecordStoreTests {
     @Test func `a record that was read is read anew once it is replaced`() throws {
         try withScratch { path in
             let store = try RecordStore(path: path)
@@ -53,7 +53,6 @@ private final class StoredCount: Sendable {
             let store = try RecordStore(path: path)
             for number in [1, 50, 51, 52] { #expect(try store.record(for: key(number)) == record(1)) }
             #expect(try store.record(for: key(53)) == nil)
-            #expect(try store.contains(key(52)) && !store.contains(key(53)))
             #expect(try store.allKeys() == [key(1), key(50), key(51), key(52)].sorted())
         }
     }
@@ -66,8 +65,7 @@ private final class StoredCount: Sendable {
             #expect(try store.totals() == .init(records: 2, bytes: 600))
             #expect(try store.layers().values.map(\.uses).sorted() == [1, 1, 2])
             #expect(try store.keys(using: Digest.of([2, 9])) == [key(1), key(2)].sorted())
-            #expect(try store.delete(key(1)))
-            #expect(try !store.delete(key(1)))
+            try store.delete([key(1)], layers: [])
             #expect(try store.record(for: key(50)) == nil)
             #expect(try store.totals() == .init(records: 1, bytes: 500))
             #expect(try store.allKeys() == [key(2)])
@@ -120,10 +118,11 @@ private final class StoredCount: Sendable {
             try store.store(record(50))
             #expect(try store.record(for: key(50)) == record(50))
             #expect(try store.aliases(of: key(1)) == [key(51)])
-            #expect(try store.delete(key(50)))
+            try store.delete([key(50)], layers: [])
             #expect(try store.record(for: key(50)) == nil)
-            #expect(try store.delete(key(51)))
-            #expect(try !store.contains(key(51)) && store.record(for: key(1)) == record(1))
+            try store.delete([key(51)], layers: [])
+            #expect(try store.record(for: key(51)) == nil)
+            #expect(try store.record(for: key(1)) == record(1))
         }
     }
 
@@ -210,7 +209,7 @@ private final class StoredCount: Sendable {
         let store = try RecordStore(path: path + "/records.db")
         for number in 0..<promised {
             #expect(try store.record(for: key(number)) == record(number))
-            #expect(try store.contains(key(number + 1_000_000)))
+            #expect(try store.record(for: key(number + 1_000_000)) != nil)
         }
         #expect((promised...promised + 1).contains(try store.totals().records))
     }

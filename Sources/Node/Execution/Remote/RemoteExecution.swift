@@ -4,6 +4,7 @@ package import ClusterModel
 internal import Foundation
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
@@ -50,8 +51,6 @@ package struct RemoteExecution: Sendable {
         _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
     ) async throws -> StepRequest.Outcome? {
-        var request = request
-        request.traceparent = BuildScope.traceparent
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
             defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }
