@@ -1,3 +1,4 @@
+import Interfaces
 import Archive
 import ClusterModel
 import ContentStore
@@ -26,8 +27,8 @@ import Testing
             let reports = Mutex<[String]>([])
             let chain = try await node.source.fetch(
                 base.reference, platform: .host, credentials: AnonymousAccess(),
-                progress: { id, _, _, _, done in
-                    if done { reports.withLock { $0.append(id) } }
+                progress: { status in
+                    if status.isDone { reports.withLock { $0.append(status.id) } }
                 })
             #expect(chain.layers.map(\.diffID) == base.diffIDs)
             #expect(chain.layers.map { $0.blob?.digest } == base.layers.map(\.digest))
@@ -88,7 +89,7 @@ import Testing
         let provider = RegistryBlobs(
             client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess()))
         try await ImageFixture.with { node in
-            try await node.loader.receive(blob, from: provider, progress: { _, _, _, _, _ in })
+            try await node.loader.receive(blob, from: provider, progress: { _ in })
             #expect(try node.content.read(blob.digest) == bytes)
         }
         #expect(mirror.requests.count == 1 && server.requests.count == 1)
@@ -112,7 +113,7 @@ import Testing
                 config: [UInt8](try JSONEncoder().encode(config)))
             await #expect(throws: ArchiveError.self) {
                 try await node.loader.layers(
-                    of: loaded, limit: 1, from: provider, blobFetcher: nil, progress: { _, _, _, _, _ in })
+                    of: loaded, limit: 1, from: provider, blobFetcher: nil, progress: { _ in })
             }
             #expect(node.content.contains(base.layers[0].digest))
         }
@@ -190,7 +191,7 @@ import Testing
                 // Garbage collection may evict the blobs and keep the layers.
                 let blob = try #require(chain.layers.first?.blob)
                 try other.content.delete(blob.digest)
-                await source.restoreBlobs(of: chain, from: provider) { _, _, _, _, _ in }
+                await source.restoreBlobs(of: chain, from: provider) { _ in }
                 #expect(other.content.contains(blob.digest))
             }
         }

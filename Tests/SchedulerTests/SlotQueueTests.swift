@@ -54,7 +54,7 @@ struct SlotQueueTests {
         bench.ask(SlotRequest(build: "hung"))
         bench.ask(SlotRequest(build: "normal"))
         #expect(bench.queue.wouldLend(to: SlotRequest(build: "first", priority: .high), at: .zero))
-        for build in ["first", "second", "third"] { bench.ask(SlotRequest(build: build, priority: .high)) }
+        for build: BuildID in ["first", "second", "third"] { bench.ask(SlotRequest(build: build, priority: .high)) }
         #expect(bench.started == [1, -3] && bench.queue.holders == ["hung", "first"])
         bench.end(3)
         // A long step moves to a regular slot that becomes free, which frees the priority slot.
@@ -85,7 +85,7 @@ struct SlotQueueTests {
 
     @Test func `equal builds keep to the slots until a step turns out long`() {
         var bench = Bench(slots: 1, spare: 1)
-        for build in ["a", "b", "c"] { bench.ask(SlotRequest(build: build)) }
+        for build: BuildID in ["a", "b", "c"] { bench.ask(SlotRequest(build: build)) }
         bench.pass(seconds: 2)
         #expect(bench.started == [1])
         bench.pass(seconds: 5)

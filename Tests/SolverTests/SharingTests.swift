@@ -1,3 +1,4 @@
+import ClusterModel
 import LLB
 import OCI
 import Solver
@@ -37,7 +38,7 @@ import Testing
             return try builder.graph(for: builder.copy("/f", from: plain, onto: uncached))
         }
         // The marks of both inputs count, whichever sorts first.
-        for session in ["a", "z"] { try world.request(session, try graph(), session: session) }
+        for session in ["a", "z"] { try world.request(BuildID(session), try graph(), session: session) }
         world.settle()
         #expect(world.ran.filter { $0 == "make" }.count == 1)
         let copies = world.outcomes.keys.filter { world.command($0) == "copy /f /" }
@@ -58,7 +59,7 @@ import Testing
         world.settle()
         world.send(.released(build: "before"))
         world.held = ["make id"]
-        for build in ["web", "api"] { try world.request(build, try Self.uncachedGraph(), session: build) }
+        for build: BuildID in ["web", "api"] { try world.request(build, try Self.uncachedGraph(), session: build.rawValue) }
         world.settle()
         world.finish("make id")
         try world.request("late", try Self.uncachedGraph(), session: "late")
@@ -72,20 +73,20 @@ import Testing
         world.settle()
         #expect(world.ran.filter { $0 == "make id" }.count == 2)
         // Once all of them are over, it runs again.
-        for build in ["web", "api", "late", "cached"] { world.send(.released(build: build)) }
+        for build: BuildID in ["web", "api", "late", "cached"] { world.send(.released(build: build)) }
         try world.request("next", try Self.uncachedGraph())
         world.settle()
         #expect(world.ran.filter { $0 == "make id" }.count == 3)
     }
 
     /// A step over a file of a directory of which each target reads others too.
-    private static func target(_ name: String, step: String = "make id") throws -> DefinitionGraph {
+    private static func target(_ name: BuildID, step: String = "make id") throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let context = builder.source("local://context", ["local.session": "s", "local.followpaths": name])
+        let context = builder.source("local://context", ["local.session": "s", "local.followpaths": name.rawValue])
         let base = builder.source("docker-image://base@1")
         let copied = builder.copy("/src", from: context, onto: base, ignoreCache: true)
         let made = builder.run(step, on: copied, ignoreCache: true)
-        return try builder.graph(for: builder.copy("/" + name, from: context, onto: made, ignoreCache: true))
+        return try builder.graph(for: builder.copy("/\(name)", from: context, onto: made, ignoreCache: true))
     }
 
     @Test(arguments: UInt64(0)..<16, [false, true])
@@ -95,7 +96,7 @@ import Testing
         var world = SolverHarness(seed: seed)
         world.contents["/src"] = "the same for both"
         world.held = ["make id"]
-        for name in ["web", "api"] { try world.request(name, try Self.target(name)) }
+        for name: BuildID in ["web", "api"] { try world.request(name, try Self.target(name)) }
         world.settle()
         if firstLeaves {
             let running = try #require(world.holding.first?.vertex)
@@ -108,7 +109,7 @@ import Testing
         world.finish("make id")
         #expect(world.ran.filter { $0 == "make id" }.count == 1)
         #expect(world.fulfilled.count == (firstLeaves ? 1 : 2))
-        for name in ["web", "api"] { world.send(.released(build: name)) }
+        for name: BuildID in ["web", "api"] { world.send(.released(build: name)) }
         #expect(world.solver.vertexCount == 0)
     }
 
@@ -116,14 +117,14 @@ import Testing
         var world = SolverHarness(seed: 1)
         world.contents["/src"] = "the same for both"
         world.held = ["make id"]
-        for name in ["web", "api"] { try world.request(name, try Self.target(name)) }
+        for name: BuildID in ["web", "api"] { try world.request(name, try Self.target(name)) }
         world.settle()
         let running = try #require(world.holding.first?.vertex)
         let waiting = world.solver.builds(of: running)[0] == "web" ? "api" : "web"
-        try world.request("late", try Self.target(waiting))
+        try world.request("late", try Self.target(BuildID(waiting)))
         world.settle()
         world.held = []
-        for name in ["web", "api"] { world.send(.released(build: name)) }
+        for name: BuildID in ["web", "api"] { world.send(.released(build: name)) }
         world.settle()
         #expect(world.fulfilled["late"]?.count == 1)
     }
@@ -133,7 +134,7 @@ import Testing
         world.contents["/src"] = "the same for both"
         world.held = ["make id"]
         world.failing = ["make id"]
-        for name in ["web", "api"] { try world.request(name, try Self.target(name)) }
+        for name: BuildID in ["web", "api"] { try world.request(name, try Self.target(name)) }
         world.settle()
         world.finish("make id")
         #expect(world.failed.mapValues(\.exitCode) == ["web": 3, "api": 3])

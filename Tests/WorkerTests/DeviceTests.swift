@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import LLB
 import Interfaces
@@ -68,7 +69,7 @@ import Testing
             try catalog.edits(for: request, entitlements: ["network.host"])
         }
         #expect(error?.description.hasPrefix("device \(name) is requested by the build but not allowed") == true)
-        for grant in ["device", "device=\(name)", "device=vendor.example/card=*", "device=fast"] {
+        for grant: Entitlement in ["device", "device=\(name)", "device=vendor.example/card=*", "device=fast"] {
             #expect(try catalog.edits(for: request, entitlements: [grant]).nodes.count == 1)
         }
         let alias = try catalog.edits(for: [Self.request("gpu")], entitlements: ["device=\(name),alias=gpu"])

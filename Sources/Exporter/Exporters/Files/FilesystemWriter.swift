@@ -25,7 +25,7 @@ package struct FilesystemWriter: Sendable {
     /// Makes an exporter; `workDirectory` is for short-lived mount points and is made when needed.
     package init(
         snapshots: SnapshotStore, content: ContentStore, workDirectory: String,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) {
         self.snapshots = snapshots
         self.content = content
@@ -35,7 +35,7 @@ package struct FilesystemWriter: Sendable {
 
     /// Streams the trees as one tar archive; the trees of several platforms get a directory each.
     func exportTar(_ input: ExportInput, to sink: any ByteSink) async throws {
-        progress("sending tarball", "", 0, 0, false)
+        progress(.started("sending tarball"))
         try await withViews(input, isSplit: input.isMultiPlatform) { views in
             for view in views {
                 let writer = TreeArchive(root: view.path, prefix: view.directory, epoch: view.epoch)
@@ -47,7 +47,7 @@ package struct FilesystemWriter: Sendable {
             }
         }
         try await sink.write(TarWriter.endMark)
-        progress("sending tarball", "", 0, 0, true)
+        progress(.done("sending tarball"))
     }
 
     /// Lends `body` a directory that holds the trees, for as long as it runs.

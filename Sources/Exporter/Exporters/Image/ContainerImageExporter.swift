@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import ContentStore
 internal import ImageSource
 internal import Interfaces
@@ -49,19 +50,19 @@ extension ImageWriter {
     /// Pushes blobs and configs, then manifests, then the root under its tag.
     func push(_ image: AssembledImage, to name: Reference, isInsecure: Bool, byDigest: Bool) async throws {
         let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure) {
-            [progress] text, isOver in progress(text, "waiting", 0, 0, isOver)
+            [progress] text, isOver in progress(ProgressStatus(text, action: "waiting", isDone: isOver))
         }
         do {
-            progress("pushing layers", "", 0, 0, false)
+            progress(.started("pushing layers"))
             let origins = image.origins
             let blobs = image.blobs.filter { $0.kind == "layer" || $0.kind == "config" }.map(\.descriptor)
                 .filter { !ForeignLayer.isType($0.mediaType) }
             _ = try await ImageLoader.parallel(blobs) { blob in
                 try await upload(blob, origins: origins[blob.digest] ?? [], to: repository)
             }
-            progress("pushing layers", "", 0, 0, true)
+            progress(.done("pushing layers"))
             let id = "pushing manifest for \(name)@\(image.root.digest)"
-            progress(id, "", 0, 0, false)
+            progress(.started(id))
             if image.isIndex {
                 for manifest in image.manifests {
                     try await put(manifest, as: manifest.digest.description, to: repository)
@@ -69,7 +70,7 @@ extension ImageWriter {
             }
             try await put(
                 image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
-            progress(id, "", 0, 0, true)
+            progress(.done(id))
         } catch let error as RegistryError {
             throw ExportError.push(name.description, error.description)
         }
@@ -79,7 +80,7 @@ extension ImageWriter {
         let sources = origins.filter { $0.host == repository.reference.host }.map(\.repository)
         let report = progress
         try await repository.upload(blob, mountSources: sources) {
-            report(blob.digest.description, "", $0, blob.size, $0 == blob.size)
+            report(ProgressStatus(blob.digest.description, current: $0, total: blob.size, isDone: $0 == blob.size))
         } from: {
             try await require(blob, origins: origins)
             return try storedSource(of: blob.digest)

@@ -101,8 +101,8 @@ package struct Executor: Sendable {
         let orphans = OrphanedRuns(jobs: jobs, logger: logger, list: orphans)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
-            orphaned: { [step = execution.name, build = execution.build, scope = BuildScope.current] run, vigil in
-                BuildScope.$current.withValue(scope) { orphans.keep(run, vigil, step: step, of: build) }
+            orphaned: { [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, vigil in
+                BuildScope.$current.withValue(scope) { orphans.keep(run, vigil, step: step, of: build.rawValue) }
             })
         runs.add(run, for: execution.key)
         var shared = execution
@@ -228,7 +228,7 @@ package struct Executor: Sendable {
         // A device may be sought at many nodes, which need no inputs to say that they lack it.
         if case .exec(let step) = execution.operation.op {
             try steps.checkDevices(
-                of: step, entitlements: execution.entitlements, required: execution.constraints.devices)
+                of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
         }
         var execution = execution
         // Before the step reads anything: an invalidation that arrives later applies to this run too.
@@ -250,7 +250,7 @@ package struct Executor: Sendable {
             let outputs = try await Span.around("run") {
                 try await fetcher.integrity.reading(
                     ready.inputs.flatMap(\.chain.layers), for: [ready.key, ready.commonKey].compactMap(\.self),
-                    verifyingContextsOf: ready.ignoresCache ? ready.build : nil
+                    verifyingContextsOf: ready.ignoresCache ? ready.build.id : nil
                 ) { try await operate(ready, observer, share) }
             }
             return (outputs, (clock.now - start).inSeconds)
@@ -279,9 +279,8 @@ package struct Executor: Sendable {
         _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
-            session: execution.session, entitlements: execution.entitlements, log: observer.log,
+            session: execution.session, build: execution.build, log: observer.log,
             progress: observer.progress)
-        context.buildID = execution.build
         context.ignoresCache = execution.refreshes
         context.resetMounts = execution.resetMounts
         context.leaveBehind = execution.leftovers?.taker
