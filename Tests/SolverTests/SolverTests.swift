@@ -356,7 +356,7 @@ import Testing
     @Test func `a mount that is only read counts by content`() throws {
         var world = SolverHarness(seed: 1)
         world.contents["/"] = "equal trees"
-        for (build, version) in [("b1", "gen 1"), ("b2", "gen 2")] {
+        for (build, version) in [(BuildID("b1"), "gen 1"), (BuildID("b2"), "gen 2")] {
             var builder = GraphBuilder()
             let base = builder.source("docker-image://base@1")
             let tool = builder.run(version, on: base)

@@ -64,7 +64,7 @@ struct PeerServer: Sendable {
         self.executing = executing
         execution = ExecutionService(
             executor: executing.executor, dialer: peers.cluster,
-            clients: { [solver = coordinator.solver] asker in await solver.session(of: asker) })
+            clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
         (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
         (copies, times) = (coordinator.copies, coordinator.times)
         self.history = history
@@ -183,7 +183,7 @@ struct PeerServer: Sendable {
             $0.holdsPrimary = holdsPrimary
             $0.seeksSlots = executing.executor.waiting.seeksSlots
         }
-        var step = SlotRequest(build: request.group, priority: BuildPriority(code: request.priority))
+        var step = SlotRequest(build: BuildID(request.group), priority: BuildPriority(code: request.priority))
         if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
         if !request.group.isEmpty { answer.lendsSlot = await executing.slots.wouldLend(to: step) }
         if let outlook = step.outlook {

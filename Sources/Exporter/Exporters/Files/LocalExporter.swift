@@ -13,11 +13,11 @@ struct LocalExporter: Exporter {
         try await context.host.sending(input.chains) {
             let client = try context.client()
             try await context.host.filesystemWriter(progress: progress).withDirectory(input) { directory in
-                progress("copying files", "", 0, 0, false)
+                progress(.started("copying files"))
                 try await client.sendDirectory(exporter: context.index, directory) {
-                    progress("copying files", "", $0, 0, false)
+                    progress(ProgressStatus("copying files", current: $0))
                 }
-                progress("copying files", "", 0, 0, true)
+                progress(.done("copying files"))
             }
         }
         return input.responseMetadata

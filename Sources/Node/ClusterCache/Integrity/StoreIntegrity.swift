@@ -7,7 +7,7 @@ internal import Interfaces
 package import Logging
 package import OCI
 internal import Snapshots
-package import Solver
+internal import Solver
 internal import Synchronization
 internal import Tasks
 
@@ -288,7 +288,7 @@ extension StoreIntegrity {
     private func verifyContexts(among inputs: [LayerDescriptor], for build: BuildID) async throws {
         let contexts = verifiedContexts.withLock { verified in
             Set(inputs.filter { $0.blob == nil && $0.created == nil }.map(\.id))
-                .filter { build.isEmpty || verified[$0] != build }.sorted()
+                .filter { verified[$0] != build }.sorted()
         }
         guard try await verify(contexts) else { throw DamagedData() }
         verifiedContexts.withLock { verified in
