@@ -1,7 +1,6 @@
 internal import ContentStore
 internal import Interfaces
 internal import Synchronization
-internal import Tasks
 
 /// A blob that is on its way to this node: others follow it while it arrives.
 final class InFlightBlob: Sendable {

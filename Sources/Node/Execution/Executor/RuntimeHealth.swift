@@ -1,7 +1,6 @@
 internal import Interfaces
 internal import Logging
 internal import Synchronization
-internal import Tasks
 package import Worker
 
 /// Whether this node can run steps: an empty container tells.
