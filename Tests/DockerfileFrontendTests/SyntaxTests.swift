@@ -53,12 +53,12 @@ struct SyntaxTests {
     }
 
     @Test(arguments: [
-        (#"["a","b"]"#, JSONStringArray.Outcome.strings(["a", "b"])), (" [ ] ", .strings([])),
+        (#"["a","b"]"#, ExecForm.strings(["a", "b"])), (" [ ] ", .strings([])),
         (#"["\u00e9\n\ud83d\ude00"]"#, .strings(["é\n😀"])), ("[1]", .otherElements), ("[a]", .noArray),
         (#"["a"] x"#, .noArray), (#"["a",]"#, .noArray), (#"["a""#, .noArray), (#"["\x"]"#, .noArray), ("", .noArray),
     ])
-    func `exec forms are JSON arrays of strings`(text: String, expected: JSONStringArray.Outcome) {
-        #expect(JSONStringArray.parse(text) == expected)
+    func `exec forms are JSON arrays of strings`(text: String, expected: ExecForm) {
+        #expect(ExecForm.parse(text) == expected)
     }
 
     @Test func `ignore files become clean patterns`() throws {

@@ -1,5 +1,6 @@
 import ClusterModel
 import Foundation
+import GoFormats
 import OCI
 import Testing
 
@@ -17,7 +18,7 @@ import Testing
     /// The layers of `predicate` after the blobs were added.
     private func layers(_ predicate: String, at place: [String]) throws -> [String: [[Digest]]] {
         var text = StepLayers(chain: chain, blobs: blobs).added(to: Array(predicate.utf8))
-        for name in place + ["layers"] { text = try #require(JSONObjectText(text)?.members[name]) }
+        for name in place + ["layers"] { text = try #require(RawJSONObject(text)?.members[name]) }
         return try JSONDecoder().decode([String: [[Layer]]].self, from: Data(text)).mapValues {
             $0.map { $0.map(\.digest) }
         }

@@ -1,4 +1,5 @@
 import Foundation
+import GoFormats
 import LLB
 import OCI
 import SwiftProtobuf
@@ -114,7 +115,7 @@ import Testing
         #expect(steps.digestMapping.count == 3)
         #expect(steps.step(of: graph.vertices[1].digest) == "step1")
         #expect(steps.llbDefinition[1].op["Op"]?["exec"]?["meta"]?["args"] == .array([.string("make")]))
-        #expect(steps.llbDefinition[2].op["Op"] == .object([:]))
+        #expect(steps.llbDefinition[2].op["Op"] == JSONValue([:]))
     }
 
     @Test func `the source file comes with the lines of each step`() throws {
@@ -122,8 +123,8 @@ import Testing
         #expect(source.infos.map(\.filename) == ["Dockerfile"])
         #expect(Data(base64Encoded: source.infos[0].data) == Data("FROM busybox".utf8))
         #expect(source.locations.keys.sorted() == ["step0", "step1"])
-        let range = JSONNode.object(["start": .object(["line": .integer(2)])])
-        #expect(source.locations["step1"]?["locations"] == .array([.object(["ranges": .array([range])])]))
+        let range = JSONValue(["start": JSONValue(["line": 2])])
+        #expect(source.locations["step1"]?["locations"] == .array([JSONValue(["ranges": [range]])]))
     }
 
     @Test func `outputs are told by the names of their layers, and by blobs where there are any`() throws {
@@ -161,15 +162,15 @@ import Testing
 
     @Test func `both forms have SLSA's names, and times to the nanosecond`() throws {
         let predicate = try predicate { $0.builderID = "ci" }
-        let new = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v1)))
+        let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
         let run = new["runDetails"]
-        #expect(run?["builder"] == .object(["id": .string("ci")]))
+        #expect(run?["builder"] == JSONValue(["id": "ci"]))
         #expect(run?["metadata"]?["invocationId"] == .string("build1"))
         #expect(run?["metadata"]?["startedOn"] == .string("2023-11-14T22:13:20.000000001Z"))
         #expect(run?["metadata"]?["buildkit_completeness"]?["request"] == .boolean(true))
         #expect(new["buildDefinition"]?["internalParameters"]?["builderPlatform"] == .string("linux/amd64"))
         #expect(new["buildDefinition"]?["internalParameters"]?["dockerfileVersion"] == .string("1.0"))
-        let old = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v02)))
+        let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["buildType"] == .string("https://mobyproject.org/buildkit@v1"))
         #expect(old["invocation"]?["configSource"]?["entryPoint"] == .string("Dockerfile"))
         #expect(old["invocation"]?["environment"]?["platform"] == .string("linux/amd64"))
@@ -183,12 +184,12 @@ import Testing
         try run.added.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
         try run.added.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")
         let predicate = try ProvenancePredicate(facts, of: definition, in: run, as: ProvenanceOptions())
-        let new = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v1)))
+        let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
         let internals = new["buildDefinition"]?["internalParameters"]
         #expect(internals?["site"] == .string("b"))
         #expect(internals?["n"] == .array([.integer(1), .number(2.5)]))
         #expect(internals?["buildConfig"] != nil && internals?["builderPlatform"] != nil)
-        let old = try JSONDecoder().decode(JSONNode.self, from: Data(try predicate.json(.v02)))
+        let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
         #expect(old["invocation"]?["environment"]?["site"] == .string("b"))
         for (text, why) in [("[]", "it is no JSON object"), (#"{"platform": 1}"#, "platform is a field")] {
             let error = #expect(throws: ProvenanceError.self) { try run.added.add(Array(text.utf8), from: "c.json") }

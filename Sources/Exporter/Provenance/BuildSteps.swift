@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+package import GoFormats
 package import LLB
 package import OCI
 internal import SwiftProtobuf
@@ -7,7 +8,7 @@ internal import SwiftProtobuf
 package struct BuildSteps: Sendable, Encodable {
     package struct Step: Sendable, Encodable {
         package var id: String
-        package var op: JSONNode
+        package var op: JSONValue
         /// `STEP:OUTPUT`, in the order in which the op names them.
         package var inputs: [String]
         /// The node of the cluster that answered for it; readers that don't know these two leave them out.
@@ -88,7 +89,7 @@ package struct SourceMap: Sendable, Encodable {
     }
 
     package var infos: [File] = []
-    package var locations: [String: JSONNode] = [:]
+    package var locations: [String: JSONValue] = [:]
 
     /// Nil when the graph has no source files.
     package init?(_ definition: Pb_Definition, steps: BuildSteps) throws(ProvenanceError) {

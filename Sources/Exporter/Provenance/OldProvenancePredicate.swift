@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// SLSA provenance v0.2, which older verifiers read: the same facts in other places.
 package struct OldProvenancePredicate: Sendable, Encodable {
     package struct Invocation: Sendable, Encodable {

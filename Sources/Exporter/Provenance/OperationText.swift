@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import SwiftProtobuf
 
@@ -11,7 +12,7 @@ enum OperationText {
     private static let actions: Set<String> = ["copy", "mkfile", "mkdir", "rm", "symlink"]
 
     /// An op without its inputs, which a step names itself.
-    static func node(_ operation: Pb_Op) throws -> JSONNode {
+    static func node(_ operation: Pb_Op) throws -> JSONValue {
         var operation = operation
         operation.inputs = []
         if case .source(var source)? = operation.op {
@@ -32,16 +33,17 @@ enum OperationText {
     }
 
     /// Any other message, as protobuf's JSON has it but for the numbers.
-    static func node(of message: some Message) throws -> JSONNode {
+    static func node(of message: some Message) throws -> JSONValue {
         var options = JSONEncodingOptions()
         options.alwaysPrintEnumsAsInts = true
         options.alwaysPrintInt64sAsNumbers = true
         options.preserveProtoFieldNames = true
         let text: [UInt8] = try message.jsonUTF8Bytes(options: options)
-        return try CompactJSON.node(of: text) ?? JSONDecoder().decode(JSONNode.self, from: Data(text))
+        guard let value = JSONValue(parsing: text) else { throw ProvenanceError.unreadable("invalid protobuf JSON") }
+        return value
     }
 
-    private static func file(_ node: JSONNode) -> JSONNode {
+    private static func file(_ node: JSONValue) -> JSONValue {
         node.mappingMembers { name, value in
             guard name == "actions", case .array(let list) = value else { return value }
             return .array(
@@ -54,16 +56,25 @@ enum OperationText {
     }
 
     /// A user is a name or a number.
-    private static func owner(of action: JSONNode) -> JSONNode {
+    private static func owner(of action: JSONValue) -> JSONValue {
         action.mappingMembers { name, value in
             guard name == "owner" else { return value }
             return value.mappingMembers { _, user in
-                guard case .object(let members) = user else { return user }
-                var choice: [String: JSONNode] = [:]
-                choice["byName"] = members["byName"]
-                choice["byId"] = members["byID"]
-                return .object(["User": .object(choice)])
+                JSONValue(["User": JSONValue(["byName": user["byName"], "byId": user["byID"]])])
             }
         }
+    }
+}
+
+extension JSONValue {
+    /// Moves the named members into a nested object, which is added even if it is empty.
+    fileprivate func moving(_ names: Set<String>, into name: String) -> JSONValue {
+        let moved = Member(name, .object(members.filter { names.contains($0.name) }))
+        return .object(members.filter { !names.contains($0.name) } + [moved])
+    }
+
+    fileprivate func mappingMembers(_ change: (String, JSONValue) -> JSONValue) -> JSONValue {
+        guard case .object(let members) = self else { return self }
+        return .object(members.map { Member($0.name, change($0.name, $0.value)) })
     }
 }

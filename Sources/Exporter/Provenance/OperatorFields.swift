@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 
 /// What the operator of a node adds to the provenance of all builds, such as the name of the site.
 package struct OperatorFields: Sendable, Hashable {
@@ -8,7 +9,7 @@ package struct OperatorFields: Sendable, Hashable {
     /// Names that mean something already, in one of the two forms.
     private static let taken: Set<String> = ["buildConfig", "builderPlatform", "dockerfileVersion", "platform"]
 
-    private(set) var members: [String: JSONNode] = [:]
+    private(set) var members: [String: JSONValue] = [:]
 
     package init() {}
 
@@ -17,7 +18,7 @@ package struct OperatorFields: Sendable, Hashable {
     /// - Throws: `ProvenanceError.fields` with the file's name.
     package mutating func add(_ text: [UInt8], from file: String) throws(ProvenanceError) {
         guard text.count <= Self.bytesMax else { throw .fields(file, "it has more than \(Self.bytesMax >> 20) MiB") }
-        guard case .object(let object)? = try? JSONDecoder().decode(JSONNode.self, from: Data(text)) else {
+        guard let object = try? JSONDecoder().decode([String: JSONValue].self, from: Data(text)) else {
             throw .fields(file, "it is no JSON object")
         }
         if let name = object.keys.sorted().first(where: Self.taken.contains) {

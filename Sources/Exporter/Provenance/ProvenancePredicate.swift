@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 
 /// SLSA provenance v1 of one platform's result, with BuildKit's names for what SLSA leaves open.

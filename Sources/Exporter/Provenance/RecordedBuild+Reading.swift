@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 
 extension RecordedBuild {
     /// The parts of both versions of a predicate that say how to build again.
@@ -66,7 +67,7 @@ extension RecordedBuild {
 
     private struct StepText: Decodable {
         var id: String
-        var op: JSONNode?
+        var op: JSONValue?
         var inputs: [String]?
         var node: String?
     }
@@ -136,16 +137,10 @@ extension RecordedBuild {
         materials = parts.materials ?? []
         self.steps = steps.map { step in
             let op = step.op?["Op"]
-            let command = op?["exec"]?["meta"]?["args"]?.strings ?? []
+            let command = op?["exec"]?["meta"]?["args"]?.elements?.compactMap(\.string) ?? []
             return Step(id: step.id, command: command, source: op?["source"]?["identifier"]?.string, node: step.node)
         }
         result = steps.last?.inputs?.first
         layers = parts.details?.layerNames ?? [:]
     }
-}
-
-extension JSONNode {
-    fileprivate var string: String? { if case .string(let text) = self { text } else { nil } }
-
-    fileprivate var strings: [String]? { if case .array(let list) = self { list.compactMap(\.string) } else { nil } }
 }

@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import CacheMap
+internal import GoFormats
 internal import Simulation
 
 extension DigestPage.Encoding: ExpressibleByArgument {}

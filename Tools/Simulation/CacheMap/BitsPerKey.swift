@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
+internal import GoFormats
 
 /// Sizes of a digest in its encodings at 1 % and 0.1 %, and its measured false hits.
 struct BitsPerKey: Sendable {
@@ -10,20 +11,20 @@ struct BitsPerKey: Sendable {
     private static let packetOverhead = 44 + 3 + 20
     private static let questions = 1_000_000
 
-    var json: JSONText {
-        .object([
-            ("onePercent", row(oneIn: 100)), ("onePerMille", row(oneIn: 1_000)),
+    var json: JSONValue {
+        JSONValue([
+            "onePercent": row(oneIn: 100), "onePerMille": row(oneIn: 1_000),
         ])
     }
 
-    private func row(oneIn: Int) -> JSONText {
+    private func row(oneIn: Int) -> JSONValue {
         .object(
             DigestPage.Encoding.allCases.map { encoding in
-                (encoding.rawValue, measure(oneIn: oneIn, encoding))
+                JSONValue.Member(encoding.rawValue, measure(oneIn: oneIn, encoding))
             })
     }
 
-    private func measure(oneIn: Int, _ encoding: DigestPage.Encoding) -> JSONText {
+    private func measure(oneIn: Int, _ encoding: DigestPage.Encoding) -> JSONValue {
         guard let hashKey = MapHashKey(bytes: [UInt8](repeating: 5, count: 16)) else { return .null }
         var settings = CacheMapDigest.Settings()
         settings.encoding = encoding
@@ -45,11 +46,11 @@ struct BitsPerKey: Sendable {
         }
         let hits = (0..<Self.questions).count { replica.mayHold(owner, CacheMapSimulation.key($0 + 1 << 41)) }
         let bits = 8.0 / Double(keys)
-        return .object([
-            ("pages", .number(Double(bytes) * bits)), ("byStream", .number(Double(streamed) * bits)),
-            ("onePacketAPage", .number(Double(bytes + pages.count * Self.packetOverhead) * bits)),
-            ("keysPerPage", .number(Double(keys) / Double(max(1, pages.count)))),
-            ("falseHitRatio", .number(Double(hits) * Double(oneIn) / Double(Self.questions))),
+        return JSONValue([
+            "pages": Double(bytes) * bits, "byStream": Double(streamed) * bits,
+            "onePacketAPage": Double(bytes + pages.count * Self.packetOverhead) * bits,
+            "keysPerPage": Double(keys) / Double(max(1, pages.count)),
+            "falseHitRatio": Double(hits) * Double(oneIn) / Double(Self.questions),
         ])
     }
 }

@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
+internal import GoFormats
 
 /// What a `CacheMapExperiment` measured.
 package struct CacheMapReport: Sendable {
@@ -43,74 +44,71 @@ package struct CacheMapReport: Sendable {
         }
     }
 
-    private func spreadJSON(_ percent: Int) -> JSONText {
+    private func spreadJSON(_ percent: Int) -> JSONValue {
         let all = seconds(percent)
         let reached = all.compactMap(\.self).sorted()
-        return .object([
-            ("mean", reached.isEmpty ? .null : .number(reached.reduce(0, +) / Double(reached.count))),
-            ("worst", reached.last.map { .number($0) } ?? .null),
-            ("keys", .number(Double(all.count))), ("keysThatNeverGotThere", .number(Double(all.count - reached.count))),
+        return JSONValue([
+            "mean": reached.isEmpty ? JSONValue.null : .number(reached.reduce(0, +) / Double(reached.count)),
+            "worst": reached.last?.json ?? JSONValue.null,
+            "keys": all.count, "keysThatNeverGotThere": all.count - reached.count,
         ])
     }
 
-    private func trafficJSON(_ traffic: Traffic) -> JSONText {
-        .object([
-            ("wireBytes", .number(traffic.wireBytes)), ("datagrams", .number(traffic.datagrams)),
-            ("streamBytes", .number(traffic.streamBytes)),
+    private func trafficJSON(_ traffic: Traffic) -> JSONValue {
+        JSONValue([
+            "wireBytes": traffic.wireBytes, "datagrams": traffic.datagrams,
+            "streamBytes": traffic.streamBytes,
         ])
     }
 
-    private func falseHitsJSON(_ hits: CacheMapChecker.FalseHits) -> JSONText {
-        .object([
-            ("asked", .number(Double(hits.asked))), ("hits", .number(Double(hits.hits))),
-            ("rate", .number(hits.rate)), ("promised", .number(hits.promisedRate)),
-            ("ratio", hits.promised == 0 ? .null : .number(Double(hits.hits) / hits.promised)),
+    private func falseHitsJSON(_ hits: CacheMapChecker.FalseHits) -> JSONValue {
+        JSONValue([
+            "asked": hits.asked, "hits": hits.hits,
+            "rate": hits.rate, "promised": hits.promisedRate,
+            "ratio": hits.promised == 0 ? JSONValue.null : .number(Double(hits.hits) / hits.promised),
         ])
     }
 
-    private var removedJSON: JSONText {
-        .object([
-            ("asked", .number(Double(removedStillSeen.asked))), ("hits", .number(Double(removedStillSeen.hits))),
-            ("rate", .number(removedStillSeen.rate)), ("replicas", .number(Double(removedStillSeen.replicas))),
-            ("lateReplicas", .number(Double(removedStillSeen.late))),
+    private var removedJSON: JSONValue {
+        JSONValue([
+            "asked": removedStillSeen.asked, "hits": removedStillSeen.hits,
+            "rate": removedStillSeen.rate, "replicas": removedStillSeen.replicas,
+            "lateReplicas": removedStillSeen.late,
         ])
     }
 
-    private func sum(_ counter: KeyPath<MapCounters, UInt64>) -> JSONText {
+    private func sum(_ counter: KeyPath<MapCounters, UInt64>) -> JSONValue {
         .number(Double(counters.reduce(0) { $0 + $1[keyPath: counter] }))
     }
 
     package var json: String {
         let sizes = BitsPerKey(keys: max(1_000, experiment.keys), packetLimit: experiment.packetLimit)
-        return JSONText.object([
-            ("nodes", .number(Double(experiment.nodes))), ("keysPerNode", .number(Double(experiment.keys))),
-            ("newKeysPerSecondAndNode", .number(experiment.rate)),
-            ("gcPercent", .number(Double(experiment.gcPercent))),
-            ("lossPercent", .number(Double(experiment.lossPercent))), ("seed", .number(Double(experiment.seed))),
-            ("packetLimit", .number(Double(experiment.packetLimit))),
-            ("cutPeriods", .number(Double(experiment.cutPeriods))),
-            ("healedSeconds", healedAfter.map { .number($0.inSeconds) } ?? .null),
-            ("restarts", .number(Double(experiment.restarts))),
-            ("formedSeconds", formedAfter.map { .number($0.inSeconds) } ?? .null),
-            ("formationStreamBytesPerNode", .number(Double(wholeDigestBytes) / Double(max(1, experiment.nodes)))),
-            ("spreadSeconds99", spreadJSON(99)), ("spreadSeconds100", spreadJSON(100)),
-            ("falseHits", falseHitsJSON(falseHits)),
-            ("keysCollected", .number(Double(collected))),
-            ("removedStillSeenAfter3Periods", removedJSON),
-            ("settledSeconds", settledAfter.map { .number($0.inSeconds) } ?? .null),
-            ("bytesPerNodeAndSecond", .object([("quiet", trafficJSON(quiet)), ("load", trafficJSON(busy))])),
-            ("bitsPerKey", sizes.json),
-            (
-                "counters",
-                .object([
-                    ("deltasPublished", sum(\.deltasPublished)), ("gaps", sum(\.gaps)), ("fetches", sum(\.fetches)),
-                    ("fetchesFailed", sum(\.fetchesFailed)), ("wholeDigests", sum(\.wholeDigests)),
-                    ("rootDifferences", sum(\.rootDifferences)), ("damaged", sum(\.damaged)),
-                    ("malformed", sum(\.malformed)), ("refused", sum(\.refused)),
-                ])
-            ),
-            ("invariantViolations", .array(violations.map { .string($0) })),
-            ("traceHash", .string(String(traceHash, radix: 16))),
+        return JSONValue([
+            "nodes": experiment.nodes, "keysPerNode": experiment.keys,
+            "newKeysPerSecondAndNode": experiment.rate,
+            "gcPercent": experiment.gcPercent,
+            "lossPercent": experiment.lossPercent, "seed": experiment.seed,
+            "packetLimit": experiment.packetLimit,
+            "cutPeriods": experiment.cutPeriods,
+            "healedSeconds": healedAfter?.inSeconds.json ?? JSONValue.null,
+            "restarts": experiment.restarts,
+            "formedSeconds": formedAfter?.inSeconds.json ?? JSONValue.null,
+            "formationStreamBytesPerNode": Double(wholeDigestBytes) / Double(max(1, experiment.nodes)),
+            "spreadSeconds99": spreadJSON(99), "spreadSeconds100": spreadJSON(100),
+            "falseHits": falseHitsJSON(falseHits),
+            "keysCollected": collected,
+            "removedStillSeenAfter3Periods": removedJSON,
+            "settledSeconds": settledAfter?.inSeconds.json ?? JSONValue.null,
+            "bytesPerNodeAndSecond": JSONValue(["quiet": trafficJSON(quiet), "load": trafficJSON(busy)]),
+            "bitsPerKey": sizes.json,
+            "counters": JSONValue([
+                    "deltasPublished": sum(\.deltasPublished), "gaps": sum(\.gaps), "fetches": sum(\.fetches),
+                    "fetchesFailed": sum(\.fetchesFailed), "wholeDigests": sum(\.wholeDigests),
+                    "rootDifferences": sum(\.rootDifferences), "damaged": sum(\.damaged),
+                    "malformed": sum(\.malformed), "refused": sum(\.refused),
+                ]),
+            "invariantViolations": violations,
+            "traceHash": String(traceHash, radix: 16),
         ]).text
     }
 }

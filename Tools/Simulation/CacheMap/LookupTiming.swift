@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import ClusterModel
+package import GoFormats
 
 /// How long 100 keys take to look up among the digests of all nodes.
 package struct LookupTiming: Sendable {
@@ -14,7 +15,7 @@ package struct LookupTiming: Sendable {
     }
 
     /// `clock` gives nanoseconds.
-    package func run(_ clock: () -> Int64) -> JSONText {
+    package func run(_ clock: () -> Int64) -> JSONValue {
         guard let hashKey = MapHashKey(bytes: [UInt8](repeating: 3, count: 16)) else { return .null }
         var settings = CacheMapDigest.Settings()
         settings.budget = .max / 1_000_000
@@ -48,12 +49,12 @@ package struct LookupTiming: Sendable {
             times.append(clock() - begin)
         }
         times.sort()
-        return .object([
-            ("keysAsked", .number(Double(Self.asked))), ("nodes", .number(Double(nodes))),
-            ("keysPerNode", .number(Double(keys))), ("rounds", .number(Double(Self.rounds))),
-            ("found", .number(Double(found))),
-            ("medianMicroseconds", .number(Double(times[times.count / 2]) / 1_000)),
-            ("p99Microseconds", .number(Double(times[times.count * 99 / 100]) / 1_000)),
+        return JSONValue([
+            "keysAsked": Self.asked, "nodes": nodes,
+            "keysPerNode": keys, "rounds": Self.rounds,
+            "found": found,
+            "medianMicroseconds": Double(times[times.count / 2]) / 1_000,
+            "p99Microseconds": Double(times[times.count * 99 / 100]) / 1_000,
         ])
     }
 }

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import OCI
 internal import Solver
@@ -5,12 +6,8 @@ internal import Solver
 extension BuildKitKey {
     init(_ exec: Pb_ExecOp, platform: Platform, inputs count: Int) {
         let inputs = (0..<count).map { Self.input($0, of: exec) }
-        let text = GoObject {
-            $0.add("Type", "buildkit.exec.v0")
-            $0.add("Exec", GoObject(Self.comparable(exec, inputs)))
-            $0.add(platform)
-        }
-        self.init(digest: Digest.of(text.json), inputs: inputs)
+        let key = JSONValue(["Type": "buildkit.exec.v0", "Exec": JSONValue(Self.comparable(exec, inputs))])
+        self.init(digest: Digest.of((key + JSONValue(keyOf: platform)).compact), inputs: inputs)
     }
 
     /// The operation without what changes no result.

@@ -1,3 +1,5 @@
+internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import OCI
 internal import Solver
@@ -5,16 +7,12 @@ internal import Solver
 extension BuildKitKey {
     init(_ file: Pb_FileOp, inputs count: Int) {
         let reads = (0..<count).map { Self.reads($0, of: file) }
-        let actions = file.actions.map { GoObject.base64(Self.text(of: $0, reads)) }
+        let actions = file.actions.map { Data(Self.text(of: $0, reads)).base64EncodedString() }
         let places = file.actions.map { [$0.input, $0.secondaryInput, $0.output] }
-        let text = GoObject {
-            $0.add("Type", "buildkit.file.v0")
-            $0.add("Actions", list: actions)
-            if !Self.isUsual(places) {
-                $0.add("indexes", list: places.map { GoObject.array($0.map { Array(String($0).utf8) }) })
-            }
-        }
-        self.init(digest: Digest.of(text.json), inputs: reads.map(Self.input))
+        let key = JSONValue(omittingEmpty: [
+            "Type": "buildkit.file.v0", "Actions": actions, "indexes": Self.isUsual(places) ? nil : places,
+        ])
+        self.init(digest: Digest.of(key.compact), inputs: reads.map(Self.input))
     }
 
     /// `reads` has what the operation reads of each input.
@@ -27,15 +25,13 @@ extension BuildKitKey {
             if reads.indices.contains(source), isClear(reads[source]) {
                 copy.src = lastName(of: copy.src)
             }
-            return GoObject(copy).json
+            return JSONValue(copy).compact
         case .mkfile(let file):
-            var text = GoObject(file)
-            // BuildKit's text is that of a directory then.
-            if file.data.isEmpty { text.add("data", raw: GoObject.base64([])) }
-            return text.json
-        case .mkdir(let directory): return GoObject(directory).json
-        case .rm(let removal): return GoObject(removal).json
-        case .symlink(let link): return GoObject(link).json
+            // BuildKit omits empty data, so that an empty file would have the key of a directory.
+            return (JSONValue(file) + JSONValue(["data": file.data.isEmpty ? "" : nil])).compact
+        case .mkdir(let directory): return JSONValue(directory).compact
+        case .rm(let removal): return JSONValue(removal).compact
+        case .symlink(let link): return JSONValue(link).compact
         case nil: return []
         }
     }

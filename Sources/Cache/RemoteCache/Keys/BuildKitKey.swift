@@ -1,3 +1,4 @@
+internal import GoFormats
 package import LLB
 package import OCI
 package import Solver
@@ -38,24 +39,18 @@ package struct BuildKitKey: Hashable, Sendable {
             self.init(exec, platform: platform, inputs: count)
         case .file(let file): self.init(file, inputs: count)
         case .merge(let merge):
-            let inputs = merge.inputs.map { input in GoObject { $0.add("input", input.input) } }
-            self.init(type: "buildkit.merge.v0", "Merge", GoObject { $0.add("inputs", inputs) }, inputs: plain)
+            let inputs = merge.inputs.map { JSONValue(omittingEmpty: ["input": $0.input]) }
+            let key = JSONValue(["Type": "buildkit.merge.v0", "Merge": JSONValue(omittingEmpty: ["inputs": inputs])])
+            self.init(digest: Digest.of(key.compact), inputs: plain)
         case .diff(let diff):
-            let operation = GoObject {
-                $0.add("lower", diff.hasLower ? GoObject { $0.add("input", diff.lower.input) } : nil)
-                $0.add("upper", diff.hasUpper ? GoObject { $0.add("input", diff.upper.input) } : nil)
-            }
-            self.init(type: "buildkit.diff.v0", "Diff", operation, inputs: plain)
+            let operation = JSONValue([
+                "lower": diff.hasLower ? JSONValue(omittingEmpty: ["input": diff.lower.input]) : nil,
+                "upper": diff.hasUpper ? JSONValue(omittingEmpty: ["input": diff.upper.input]) : nil,
+            ])
+            let key = JSONValue(["Type": "buildkit.diff.v0", "Diff": operation])
+            self.init(digest: Digest.of(key.compact), inputs: plain)
         case .source, .build, .passthrough, nil: return nil
         }
-    }
-
-    private init(type: String, _ name: String, _ operation: GoObject, inputs: [Input]) {
-        let text = GoObject {
-            $0.add("Type", type)
-            $0.add(name, operation)
-        }
-        self.init(digest: Digest.of(text.json), inputs: inputs)
     }
 
     // MARK: Records
@@ -81,25 +76,10 @@ package struct BuildKitKey: Hashable, Sendable {
     package static func image(
         _ manifest: Digest, platform: Platform, diffIDs: [Digest], limit: Int?
     ) -> [BuildKitKey] {
-        let text = GoObject {
-            $0.add("Digest", manifest.description)
-            $0.add(platform)
-            if let limit { $0.add("Limit", raw: Array(String(limit).utf8)) }
-        }
+        let key = JSONValue(["Digest": manifest.description]) + JSONValue(keyOf: platform) + JSONValue(["Limit": limit])
         let layers = diffIDs.prefix(limit ?? diffIDs.count)
-        guard let first = layers.first else { return [source("\(Digest.of(text.json))")] }
+        guard let first = layers.first else { return [source("\(Digest.of(key.compact))")] }
         let chain = layers.dropFirst().reduce(first) { Digest.of("\($0) \($1)".utf8) }
-        return [source("\(Digest.of(text.json))"), source("\(chain)")]
-    }
-}
-
-extension GoObject {
-    /// The members of a platform in keys; the first two are written even when they are empty.
-    mutating func add(_ platform: Platform) {
-        add("OS", raw: Self.quoted(platform.os))
-        add("Arch", raw: Self.quoted(platform.architecture))
-        add("Variant", platform.variant ?? "")
-        add("OSVersion", platform.osVersion ?? "")
-        add("OSFeatures", platform.osFeatures ?? [])
+        return [source("\(Digest.of(key.compact))"), source("\(chain)")]
     }
 }

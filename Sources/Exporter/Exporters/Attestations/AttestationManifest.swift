@@ -27,15 +27,9 @@ struct AttestationManifest: Sendable {
     /// The text of its config, which has to be stored beside it.
     var config: [UInt8] {
         guard !isArtifact else { return Self.empty.text }
-        return JSONValue.object([
-            JSONValue.Member("architecture", .string(Self.platform.architecture)),
-            JSONValue.Member("os", .string(Self.platform.os)), JSONValue.Member("config", .object([])),
-            JSONValue.Member(
-                "rootfs",
-                .object([
-                    JSONValue.Member("type", .string("layers")),
-                    JSONValue.Member("diff_ids", .array(statements.map { .string($0.digest.description) })),
-                ])),
+        return JSONValue([
+            "architecture": Self.platform.architecture, "os": Self.platform.os, "config": JSONValue([:]),
+            "rootfs": JSONValue(["type": "layers", "diff_ids": statements.map(\.digest.description)]),
         ]).compact
     }
 
@@ -47,24 +41,13 @@ struct AttestationManifest: Sendable {
     }
 
     var document: JSONValue {
-        var members = [
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(MediaType.ociManifest)),
-        ]
-        var config = configDescriptor.json
-        if isArtifact {
-            members.append(JSONValue.Member("artifactType", .string(Self.artifactType)))
-            if case .object(let known) = config {
-                config = .object(known + [JSONValue.Member("data", .string(Self.empty.data))])
-            }
-        }
-        members.append(JSONValue.Member("config", config))
-        members.append(JSONValue.Member("layers", .array(statements.map(\.json))))
-        if isArtifact {
-            let subject = Descriptor(mediaType: image.mediaType, digest: image.digest, size: image.size)
-            members.append(JSONValue.Member("subject", subject.json))
-        }
-        return .object(members)
+        let subject = Descriptor(mediaType: image.mediaType, digest: image.digest, size: image.size)
+        return JSONValue([
+            "schemaVersion": 2, "mediaType": MediaType.ociManifest,
+            "artifactType": isArtifact ? Self.artifactType : nil,
+            "config": configDescriptor.json + JSONValue(["data": isArtifact ? Self.empty.data : nil]),
+            "layers": statements, "subject": isArtifact ? subject : nil,
+        ])
     }
 
     /// Its entry in the index.

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 package import Interfaces
 
 /// An in-toto statement that somebody else wrote, such as a scanner.
@@ -15,7 +16,7 @@ package struct InTotoStatement: Sendable {
 
     /// Reads a file of a bundle; `path` names it in errors.
     package init(_ text: [UInt8], path: String) throws(ExportError) {
-        guard let members = JSONObjectText(text)?.members else {
+        guard let members = RawJSONObject(text)?.members else {
             throw .result("cannot decode in-toto statement: \(path) is not a single JSON object")
         }
         func decode<Value: Decodable>(_ name: String, _ type: Value.Type) throws(ExportError) -> Value? {
@@ -34,7 +35,7 @@ package struct InTotoStatement: Sendable {
     /// A predicate as compact JSON; an empty one is `null`.
     package static func predicate(_ text: [UInt8], path: String) throws(ExportError) -> [UInt8] {
         guard !text.isEmpty else { return Array("null".utf8) }
-        guard let compact = JSONObjectText.compact(text) else {
+        guard let compact = RawJSONObject.compact(text) else {
             throw .result("cannot read in-toto attestation: \(path) is no JSON")
         }
         return compact

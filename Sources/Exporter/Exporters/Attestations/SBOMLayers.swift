@@ -15,20 +15,20 @@ struct SBOMLayers {
     ///
     /// Members keep their values, sorted by name.
     func added(to document: [UInt8]) -> [UInt8] {
-        guard var spdx = JSONObjectText(document), spdx.members["spdxVersion"] != nil,
-            let files = spdx.members["files"].flatMap(JSONObjectText.elements)
+        guard var spdx = RawJSONObject(document), spdx.members["spdxVersion"] != nil,
+            let files = spdx.members["files"].flatMap(RawJSONObject.elements)
         else { return document }
         let commented = files.map { text -> JSONValue in
-            guard var file = JSONObjectText(text), isUnset(file.members["comment"]),
+            guard var file = RawJSONObject(text), isUnset(file.members["comment"]),
                 let name = file.members["fileName"].flatMap({ try? JSONDecoder().decode(String.self, from: Data($0)) }),
                 let layer = tree.lookup(name)?.layer, let index = chain.layers.lastIndex(where: { $0.id == layer }),
                 index < blobs.count
             else { return .raw(text) }
             file.members["comment"] = JSONValue.string("layerID: \(blobs[index].digest)").compact
-            return file.sorted
+            return file.json
         }
         spdx.members["files"] = JSONValue.array(commented).compact
-        return spdx.sorted.compact
+        return spdx.json.compact
     }
 
     private func isUnset(_ comment: [UInt8]?) -> Bool {

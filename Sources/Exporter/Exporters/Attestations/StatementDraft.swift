@@ -62,19 +62,10 @@ package struct StatementDraft: Sendable, Hashable {
             case .named(let name, let digests): named.append(Named(name.isEmpty ? "_" : name, digests))
             }
         }
-        return .object([
-            JSONValue.Member("_type", .string(Self.type)),
-            JSONValue.Member("predicateType", .string(predicateType)),
-            JSONValue.Member(
-                "subject",
-                .array(
-                    named.map {
-                        .object([
-                            JSONValue.Member("name", .string($0.name)),
-                            JSONValue.Member("digest", .strings($0.digests)),
-                        ])
-                    })),
-            JSONValue.Member("predicate", .raw(predicate)),
+        return JSONValue([
+            "_type": Self.type, "predicateType": predicateType,
+            "subject": named.map { JSONValue(["name": $0.name, "digest": JSONValue(sorting: $0.digests)]) },
+            "predicate": JSONValue.raw(predicate),
         ])
     }
 }

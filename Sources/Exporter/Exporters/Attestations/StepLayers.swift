@@ -22,7 +22,7 @@ struct StepLayers {
     }
 
     private func changed(_ text: [UInt8], at place: ArraySlice<String>) -> [UInt8]? {
-        guard var object = JSONObjectText(text) else { return nil }
+        guard var object = RawJSONObject(text) else { return nil }
         if let name = place.first {
             guard let inner = object.members[name], let changed = changed(inner, at: place.dropFirst()) else {
                 return nil
@@ -32,20 +32,20 @@ struct StepLayers {
             guard let layers = layers(in: object) else { return nil }
             object.members["layers"] = layers
         }
-        return object.sorted.compact
+        return object.json.compact
     }
 
-    private func layers(in details: JSONObjectText) -> [UInt8]? {
+    private func layers(in details: RawJSONObject) -> [UInt8]? {
         guard let text = details.members["peerbuild_layers"],
             let names = try? JSONDecoder().decode([String: [Digest]].self, from: Data(text))
         else { return nil }
-        var layers = details.members["layers"].flatMap(JSONObjectText.init) ?? JSONObjectText(Array("{}".utf8))
+        var layers = details.members["layers"].flatMap(RawJSONObject.init) ?? RawJSONObject()
         let known = Dictionary(zip(chain.layers.map(\.id), blobs)) { first, _ in first }
         for (output, names) in names {
             let found = names.compactMap { known[$0] }
             guard found.count == names.count else { continue }
-            layers?.members[output] = JSONValue.array([.array(found.map(\.json))]).compact
+            layers.members[output] = [found].json.compact
         }
-        return layers?.sorted.compact
+        return layers.json.compact
     }
 }

@@ -91,39 +91,6 @@ package struct AssembledImage: Sendable {
             descriptor.annotations = annotations.isEmpty ? nil : annotations
             return descriptor.json
         }
-        return .object([
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(MediaType.ociIndex)),
-            JSONValue.Member("manifests", .array(entries)),
-        ])
-    }
-}
-
-extension Descriptor {
-    /// The descriptor with its members in the order of the specification.
-    var json: JSONValue {
-        var members = [
-            JSONValue.Member("mediaType", .string(mediaType)),
-            JSONValue.Member("digest", .string(digest.description)),
-            JSONValue.Member("size", .integer(size)),
-        ]
-        if let urls, !urls.isEmpty { members.append(JSONValue.Member("urls", .array(urls.map { .string($0) }))) }
-        if let annotations, !annotations.isEmpty {
-            members.append(JSONValue.Member("annotations", .strings(annotations)))
-        }
-        if let platform { members.append(JSONValue.Member("platform", platform.json)) }
-        return .object(members)
-    }
-}
-
-extension Platform {
-    var json: JSONValue {
-        var members = [
-            JSONValue.Member("architecture", .string(architecture)), JSONValue.Member("os", .string(os)),
-        ]
-        if let osVersion { members.append(JSONValue.Member("os.version", .string(osVersion))) }
-        if let osFeatures { members.append(JSONValue.Member("os.features", .array(osFeatures.map { .string($0) }))) }
-        if let variant { members.append(JSONValue.Member("variant", .string(variant))) }
-        return .object(members)
+        return JSONValue(["schemaVersion": 2, "mediaType": MediaType.ociIndex, "manifests": entries])
     }
 }

@@ -31,7 +31,7 @@ struct ConfigPatch: Sendable {
     /// The patched config, compact, and its `created` time.
     func apply(to config: [UInt8]?) throws(ExportError) -> (bytes: [UInt8], created: String?) {
         if config == Array("null".utf8) { throw .result("invalid null image config for export") }
-        guard var object = JSONObjectText(config ?? emptyConfig) else {
+        guard var object = RawJSONObject(config ?? emptyConfig) else {
             throw .config("the frontend's containerimage.config is no JSON object")
         }
         for key in ["os", "architecture"] where (Self.string(object.members[key]) ?? "").isEmpty {
@@ -55,32 +55,19 @@ struct ConfigPatch: Sendable {
         object.members["moby.buildkit.cache.v0"] = inlineCache.map {
             JSONValue.string(Data($0).base64EncodedString()).compact
         }
-        return (object.sorted.compact, created)
+        return (object.json.compact, created)
     }
 
     /// The config of a result for which a frontend made none.
     private var emptyConfig: [UInt8] {
-        var members = [
-            JSONValue.Member("architecture", .string(platform.architecture)),
-            JSONValue.Member("os", .string(platform.os)),
-            JSONValue.Member(
-                "config",
-                .object([
-                    JSONValue.Member("Env", .array([.string(Self.defaultPath)])),
-                    JSONValue.Member("WorkingDir", .string("/")),
-                ])),
-        ]
-        if let variant = platform.variant { members.append(JSONValue.Member("variant", .string(variant))) }
-        if let version = platform.osVersion { members.append(JSONValue.Member("os.version", .string(version))) }
-        return JSONValue.object(members).compact
+        JSONValue([
+            "architecture": platform.architecture, "os": platform.os,
+            "config": JSONValue(["Env": [Self.defaultPath], "WorkingDir": "/"]), "variant": platform.variant,
+            "os.version": platform.osVersion,
+        ]).compact
     }
 
-    private var rootfs: JSONValue {
-        .object([
-            JSONValue.Member("type", .string("layers")),
-            JSONValue.Member("diff_ids", .array(layers.map { .string($0.diffID.description) })),
-        ])
-    }
+    private var rootfs: JSONValue { JSONValue(["type": "layers", "diff_ids": layers.map(\.diffID.description)]) }
 
     private static func history(_ text: [UInt8]?) throws(ExportError) -> [ImageConfig.History] {
         guard let text, text != Array("null".utf8) else { return [] }
@@ -138,14 +125,10 @@ struct ConfigPatch: Sendable {
     }
 
     private static func value(_ entry: ImageConfig.History) -> JSONValue {
-        var members: [JSONValue.Member] = []
-        if let created = entry.created { members.append(JSONValue.Member("created", .string(created))) }
-        if let by = entry.createdBy, !by.isEmpty { members.append(JSONValue.Member("created_by", .string(by))) }
-        if let author = entry.author, !author.isEmpty { members.append(JSONValue.Member("author", .string(author))) }
-        if let comment = entry.comment, !comment.isEmpty {
-            members.append(JSONValue.Member("comment", .string(comment)))
-        }
-        if entry.emptyLayer == true { members.append(JSONValue.Member("empty_layer", .boolean(true))) }
-        return .object(members)
+        JSONValue(["created": entry.created])
+            + JSONValue(omittingEmpty: [
+                "created_by": entry.createdBy, "author": entry.author, "comment": entry.comment,
+                "empty_layer": entry.emptyLayer,
+            ])
     }
 }

@@ -113,16 +113,12 @@ package struct ImageWriter: Sendable {
         let config = try store(
             patched.bytes, mediaType: oci ? MediaType.ociConfig : MediaType.dockerConfig, label: "exporting config")
         let manifestType = oci ? MediaType.ociManifest : MediaType.dockerManifest
-        var members = [
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(manifestType)),
-            JSONValue.Member("config", config.json),
-            JSONValue.Member("layers", .array(layers.map(\.blob.json))),
-        ]
         let wanted = annotations.annotations(.manifest, for: item.platform)
-        if !wanted.isEmpty { members.append(JSONValue.Member("annotations", .strings(wanted))) }
-        var manifest = try store(
-            JSONValue.object(members).indented, mediaType: manifestType, label: "exporting manifest")
+        let document = JSONValue([
+            "schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": layers.map(\.blob),
+            "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
+        ])
+        var manifest = try store(document.indented, mediaType: manifestType, label: "exporting manifest")
         manifest.platform = item.platform
         let origins = Dictionary(layers.map { ($0.blob.digest, $0.origins) }) { first, _ in first }
         return (
@@ -143,15 +139,12 @@ package struct ImageWriter: Sendable {
             return descriptor.json
         }
         let attestations = parts.compactMap(\.attestation?.manifest.json)
-        var members = [
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(type)),
-            JSONValue.Member("manifests", .array(manifests + attestations)),
-        ]
         let wanted = annotations.annotations(.index)
-        if !wanted.isEmpty { members.append(JSONValue.Member("annotations", .strings(wanted))) }
-        var root = try store(
-            JSONValue.object(members).indented, mediaType: type, label: "exporting manifest list")
+        let document = JSONValue([
+            "schemaVersion": 2, "mediaType": type, "manifests": manifests + attestations,
+            "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
+        ])
+        var root = try store(document.indented, mediaType: type, label: "exporting manifest list")
         root.annotations = Self.nonEmpty(annotations.annotations(.indexDescriptor))
         return root
     }

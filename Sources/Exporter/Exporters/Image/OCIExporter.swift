@@ -118,16 +118,12 @@ extension ImageWriter {
     }
 
     private static func dockerManifest(_ image: AssembledImage) -> JSONValue {
-        .array(
-            image.parts.map { part in
-                .object([
-                    JSONValue.Member("Config", .string("blobs/sha256/" + part.config.digest.hex)),
-                    JSONValue.Member(
-                        "RepoTags",
-                        image.names.isEmpty
-                            ? .raw(Array("null".utf8)) : .array(image.names.map { .string($0.familiar) })),
-                    JSONValue.Member("Layers", .array(part.layers.map { .string("blobs/sha256/" + $0.digest.hex) })),
-                ])
-            })
+        image.parts.map { part in
+            JSONValue([
+                "Config": "blobs/sha256/" + part.config.digest.hex,
+                "RepoTags": image.names.isEmpty ? JSONValue.null : image.names.map(\.familiar).json,
+                "Layers": part.layers.map { "blobs/sha256/" + $0.digest.hex },
+            ])
+        }.json
     }
 }

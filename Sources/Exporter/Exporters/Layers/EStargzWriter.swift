@@ -21,7 +21,7 @@ final class EStargzWriter {
         var hasher = DigestHasher()
         var chunkHasher = DigestHasher()
         /// The TOC fields of its finished chunks.
-        var chunks: [[JSONValue.Member]] = []
+        var chunks: [JSONValue] = []
     }
 
     private let level: Int
@@ -63,11 +63,11 @@ final class EStargzWriter {
             current.chunkHasher.update(piece)
             current.written += Int64(piece.count)
             if current.written == end {
-                current.chunks.append([
-                    .init("offset", .integer(memberOffset)), .init("chunkOffset", .integer(start)),
-                    .init("chunkSize", .integer(end - start)),
-                    .init("chunkDigest", .string(current.chunkHasher.finish().description)),
-                ])
+                current.chunks.append(
+                    JSONValue([
+                        "offset": memberOffset, "chunkOffset": start, "chunkSize": end - start,
+                        "chunkDigest": current.chunkHasher.finish().description,
+                    ]))
                 current.chunkHasher = DigestHasher()
             }
             if current.written == current.entry.size { list(current) } else { file = current }
@@ -120,17 +120,17 @@ final class EStargzWriter {
 
     private func list(_ file: File) {
         let first = Self.fields(of: file.entry, digest: file.hasher.finish())
-        let further = [first[0], JSONValue.Member("type", .string("chunk"))]
+        let further = JSONValue(["name": first["name"], "type": "chunk"])
         for (index, chunk) in file.chunks.enumerated() { list((index == 0 ? first : further) + chunk) }
     }
 
-    private func list(_ fields: [JSONValue.Member]) {
+    private func list(_ fields: JSONValue) {
         if !entries.isEmpty { entries.append(UInt8(ascii: ",")) }
-        entries += JSONValue.object(fields.filter { $0.value != .integer(0) }).compact
+        entries += JSONValue.object(fields.members.filter { $0.value != .integer(0) }).compact
     }
 
     /// The fields of a member's entry, the name first.
-    private static func fields(of entry: TarEntry, digest: Digest = Digest.of([])) -> [JSONValue.Member] {
+    private static func fields(of entry: TarEntry, digest: Digest = Digest.of([])) -> JSONValue {
         func text(_ bytes: [UInt8]) -> String { String(decoding: bytes, as: UTF8.self) }
         let type =
             switch entry.kind {
@@ -142,21 +142,16 @@ final class EStargzWriter {
             case .directory: "dir"
             case .fifo: "fifo"
             }
-        var fields: [JSONValue.Member] = [
-            .init("name", .string(text(entry.name))), .init("type", .string(type)), .init("size", .integer(entry.size)),
-            .init("modtime", .string(Timestamp(seconds: entry.modified.seconds).rfc3339)),
-            .init("mode", .integer(Int64(entry.mode))), .init("uid", .integer(Int64(entry.uid))),
-            .init("gid", .integer(Int64(entry.gid))), .init("devMajor", .integer(Int64(entry.major))),
-            .init("devMinor", .integer(Int64(entry.minor))),
-        ]
-        if !entry.linkName.isEmpty { fields.append(.init("linkName", .string(text(entry.linkName)))) }
-        if !entry.attributes.isEmpty {
-            let values = entry.attributes.map {
-                JSONValue.Member(text($0.name), .string(Data($0.value).base64EncodedString()))
-            }
-            fields.append(.init("xattrs", .object(values)))
+        let attributes = entry.attributes.map {
+            JSONValue.Member(text($0.name), .string(Data($0.value).base64EncodedString()))
         }
-        if entry.kind == .file { fields.append(.init("digest", .string(digest.description))) }
-        return fields
+        return JSONValue([
+            "name": text(entry.name), "type": type, "size": entry.size,
+            "modtime": Timestamp(seconds: entry.modified.seconds).rfc3339, "mode": entry.mode, "uid": entry.uid,
+            "gid": entry.gid, "devMajor": entry.major, "devMinor": entry.minor,
+            "linkName": entry.linkName.isEmpty ? nil : text(entry.linkName),
+            "xattrs": attributes.isEmpty ? nil : JSONValue.object(attributes),
+            "digest": entry.kind == .file ? digest.description : nil,
+        ])
     }
 }

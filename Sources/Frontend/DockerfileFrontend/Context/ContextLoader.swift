@@ -42,7 +42,7 @@ struct ContextLoader {
         var builder = DefinitionBuilder()
         let edge = builder.addLocal(
             name, name: label, hint: hint + "-.dockerignore", sessionID: sessionID(for: name),
-            attributes: ["local.followpaths": TextList.json([".dockerignore"]), "local.differ": "none"])
+            attributes: ["local.followpaths": [".dockerignore"].json.text, "local.differ": "none"])
         guard let bytes = try await environment.readFile(".dockerignore", in: builder.definition(of: edge)) else {
             return []
         }
@@ -148,7 +148,7 @@ struct ContextLoader {
             edge = builder.addLocal(
                 options.dockerfileName, name: label, hint: options.dockerfileName,
                 sessionID: sessionID(for: options.dockerfileName),
-                attributes: ["local.followpaths": TextList.json(follow), "local.differ": "none"])
+                attributes: ["local.followpaths": follow.json.text, "local.differ": "none"])
         }
         if options.filename == "Dockerfile", names == ["Dockerfile"] { names.append("dockerfile") }
         guard let edge else { throw missing() }

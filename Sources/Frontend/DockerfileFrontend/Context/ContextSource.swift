@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -25,7 +26,7 @@ enum ContextSource: Sendable {
         case .local(let directory):
             return builder.addLocal(
                 directory, name: name, hint: hint, sessionID: sessionID,
-                attributes: excludes.isEmpty ? [:] : ["local.excludepatterns": TextList.json(excludes)])
+                attributes: excludes.isEmpty ? [:] : ["local.excludepatterns": excludes.json.text])
         case .git(let reference):
             return builder.addSource(reference.identifier, reference.attributes(keepsGitDirectory: false), name: name)
         case .file(let url): return Self.addFile(url, to: &builder)
@@ -40,34 +41,5 @@ enum ContextSource: Sendable {
 
     static func addFile(_ url: String, to builder: inout DefinitionBuilder) -> DefinitionBuilder.Edge {
         builder.addSource(url, ["http.filename": fileName], name: "[internal] load remote build context")
-    }
-}
-
-/// JSON texts of string lists, which source attributes use.
-enum TextList {
-    static func json(_ texts: [String]) -> String {
-        "[" + texts.map { quoted($0) }.joined(separator: ",") + "]"
-    }
-
-    static func quoted(_ text: String) -> String {
-        var result = "\""
-        for scalar in text.unicodeScalars {
-            switch scalar {
-            case "\"": result += "\\\""
-            case "\\": result += "\\\\"
-            case "\n": result += "\\n"
-            case "\r": result += "\\r"
-            case "\t": result += "\\t"
-            default:
-                // The last three as Go writes them, so that equal sources have equal digests.
-                if scalar.value < 0x20 || "<>&".unicodeScalars.contains(scalar) {
-                    let digits = String(scalar.value, radix: 16)
-                    result += "\\u" + String(repeating: "0", count: 4 - digits.count) + digits
-                } else {
-                    result.unicodeScalars.append(scalar)
-                }
-            }
-        }
-        return result + "\""
     }
 }

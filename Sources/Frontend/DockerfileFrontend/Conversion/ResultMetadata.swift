@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 
 /// BuildKit's metadata of a result.
@@ -13,15 +14,11 @@ enum ResultMetadata {
             if let epoch = result.epoch { metadata["source.date.epoch" + suffix] = Array(String(epoch).utf8) }
         }
         let platforms = results.map { result in
-            var fields = [
-                "\"architecture\":" + TextList.quoted(result.platform.architecture),
-                "\"os\":" + TextList.quoted(result.platform.os),
-            ]
-            if let version = result.platform.osVersion { fields.append("\"os.version\":" + TextList.quoted(version)) }
-            if let variant = result.platform.variant { fields.append("\"variant\":" + TextList.quoted(variant)) }
-            return "{\"ID\":\(TextList.quoted(result.id)),\"Platform\":{\(fields.joined(separator: ","))}}"
+            var platform = result.platform
+            platform.osFeatures = nil
+            return JSONValue(["ID": result.id, "Platform": platform])
         }
-        metadata["refs.platforms"] = Array("{\"Platforms\":[\(platforms.joined(separator: ","))]}".utf8)
+        metadata["refs.platforms"] = JSONValue(["Platforms": platforms]).compact
         return metadata
     }
 }

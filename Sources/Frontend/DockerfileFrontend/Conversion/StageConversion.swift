@@ -222,6 +222,6 @@ struct StageConversion {
     private mutating func follow(_ paths: Set<String>, _ edge: DefinitionBuilder.Edge) {
         guard !paths.isEmpty, !paths.contains("/") else { return }
         let relative = paths.map { String($0.drop { $0 == "/" }) }.sorted()
-        draft.builder.amendSource(edge) { $0["local.followpaths"] = TextList.json(relative) }
+        draft.builder.amendSource(edge) { $0["local.followpaths"] = relative.json.text }
     }
 }

@@ -37,7 +37,7 @@ extension InstructionParser {
 
     private func sources(_ raw: RawInstruction, isAdd: Bool) throws(DockerfileError) -> Instruction.Copy {
         let words: [String]
-        switch JSONStringArray.parse(raw.arguments) {
+        switch ExecForm.parse(raw.arguments) {
         case .strings(let list): words = list
         case .otherElements: throw fault("when using JSON array syntax, arrays must be comprised of strings only")
         case .noArray:

@@ -55,7 +55,7 @@ struct InstructionParser {
             return .volume(volumes.map { String($0.trimmed) })
         case "SHELL":
             try noFlags(raw)
-            guard case .strings(let words) = JSONStringArray.parse(raw.arguments) else {
+            guard case .strings(let words) = ExecForm.parse(raw.arguments) else {
                 throw fault("SHELL requires the arguments to be in JSON form")
             }
             guard !words.isEmpty else { throw atLeastOne(raw) }
@@ -143,7 +143,7 @@ struct InstructionParser {
 
     /// Exec form when it is a JSON array of strings, else shell form.
     func command(_ text: String) throws(DockerfileError) -> Instruction.CommandLine {
-        switch JSONStringArray.parse(text) {
+        switch ExecForm.parse(text) {
         case .strings(let words): .init(words: words, isShellForm: false)
         case .otherElements: throw fault("when using JSON array syntax, arrays must be comprised of strings only")
         case .noArray: .init(words: text.isEmpty ? [] : [text], isShellForm: true)
@@ -151,7 +151,7 @@ struct InstructionParser {
     }
 
     private func jsonOrWords(_ text: String) throws(DockerfileError) -> [String] {
-        switch JSONStringArray.parse(text) {
+        switch ExecForm.parse(text) {
         case .strings(let words): words
         case .otherElements: throw fault("when using JSON array syntax, arrays must be comprised of strings only")
         case .noArray: Self.words(text)

@@ -74,7 +74,7 @@ struct RawInstruction: Hashable, Sendable {
             body = String(arguments.dropFirst(name.count).trimmed)
         }
         guard ["RUN", "COPY", "ADD"].contains(name) else { return false }
-        if case .strings = JSONStringArray.parse(body) { return false }
+        if case .strings = ExecForm.parse(body) { return false }
         return true
     }
 }

@@ -1,4 +1,5 @@
 internal import Files
+internal import GoFormats
 internal import LLB
 
 /// What a container is: the source of the runtime's `config.json` (OCI runtime spec 1.0.2).
@@ -53,48 +54,31 @@ struct ContainerSpecification {
     private static let readOnlyPaths = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
 
     var encoded: [UInt8] {
-        var members: [(String, JSONText)] = [
-            ("ociVersion", "1.0.2"),
-            ("process", process),
-            ("root", .object([("path", .text(rootPath)), ("readonly", .boolean(isRootReadOnly))])),
-            ("hostname", .text(hostname)),
-            ("mounts", .array((systemMounts + mounts).map(Self.json))),
-            ("linux", linux),
-        ]
-        if !isInsecure, let program = SeccompFilter.encodedProgram {
-            members.append(("annotations", .object([(SeccompFilter.annotation, .text(program))])))
+        let program = isInsecure ? nil : SeccompFilter.encodedProgram
+        let hooksByTime = DeviceEdits.hookTimes.compactMap { time -> JSONValue.Member? in
+            let hooks = hooks.filter { $0.time == time }
+            return hooks.isEmpty ? nil : JSONValue.Member(time, .array(hooks.map(Self.json)))
         }
-        if !hooks.isEmpty {
-            let times = DeviceEdits.hookTimes.compactMap { time -> (String, JSONText)? in
-                let hooks = hooks.filter { $0.time == time }
-                return hooks.isEmpty ? nil : (time, .array(hooks.map(Self.json)))
-            }
-            members.append(("hooks", .object(times)))
-        }
-        return JSONText.object(members).encoded()
+        return JSONValue([
+            "ociVersion": "1.0.2", "process": process, "root": JSONValue(["path": rootPath, "readonly": isRootReadOnly]),
+            "hostname": hostname, "mounts": (systemMounts + mounts).map(Self.json), "linux": linux,
+            "annotations": program.map { JSONValue([SeccompFilter.annotation: $0]) },
+            "hooks": hooks.isEmpty ? nil : JSONValue.object(hooksByTime),
+        ]).compact
     }
 
     /// The process alone, as `exec` takes it for a further one in a container.
-    var encodedProcess: [UInt8] { process.encoded() }
+    var encodedProcess: [UInt8] { process.compact }
 
-    private var process: JSONText {
-        let capabilities =
-            isInsecure ? Capabilities.ofThisProcess : Self.defaultCapabilities
-        let set = JSONText.strings(capabilities)
-        var groups: [(String, JSONText)] = [("uid", .number(Int64(user.uid))), ("gid", .number(Int64(user.gid)))]
-        if !user.supplementaryGroups.isEmpty {
-            groups.append(("additionalGids", .array(user.supplementaryGroups.map { .number(Int64($0)) })))
-        }
-        return .object([
-            ("terminal", .boolean(hasTerminal)),
-            ("user", .object(groups)),
-            ("args", .strings(arguments)),
-            ("env", .strings(environment)),
-            ("cwd", .text(directory)),
-            ("capabilities", .object([("bounding", set), ("effective", set), ("permitted", set)])),
-            ("rlimits", .array(ulimits.map(Self.json))),
-            ("oomScoreAdj", .number(Self.oomScoreAdjustment)),
-            ("noNewPrivileges", .boolean(forbidsNewPrivileges && !isInsecure)),
+    private var process: JSONValue {
+        let capabilities = isInsecure ? Capabilities.ofThisProcess : Self.defaultCapabilities
+        let groups = user.supplementaryGroups.isEmpty ? nil : user.supplementaryGroups
+        return JSONValue([
+            "terminal": hasTerminal, "user": JSONValue(["uid": user.uid, "gid": user.gid, "additionalGids": groups]),
+            "args": arguments, "env": environment, "cwd": directory,
+            "capabilities": JSONValue(["bounding": capabilities, "effective": capabilities, "permitted": capabilities]),
+            "rlimits": ulimits.map(Self.json), "oomScoreAdj": Self.oomScoreAdjustment,
+            "noNewPrivileges": forbidsNewPrivileges && !isInsecure,
         ])
     }
 
@@ -122,94 +106,79 @@ struct ContainerSpecification {
         ]
     }
 
-    private var linux: JSONText {
+    private var linux: JSONValue {
         let kinds = (sharesPIDNamespace ? [] : ["pid"]) + ["ipc", "uts", "mount", "cgroup"]
-        var spaces = kinds.map { JSONText.object([("type", .text($0))]) }
+        var namespaces = kinds.map { JSONValue(["type": $0]) }
         switch network {
         case .host: break
-        case .none: spaces.append(.object([("type", .text("network"))]))
-        case .own(let network, _):
-            spaces.append(.object([("type", .text("network")), ("path", .text(network.path))]))
+        case .none: namespaces.append(JSONValue(["type": "network"]))
+        case .own(let network, _): namespaces.append(JSONValue(["type": "network", "path": network.path]))
         }
-        var members: [(String, JSONText)] = [("namespaces", .array(spaces))]
-        // A rootless node sets limits itself, and the kernel keeps its steps from devices.
-        if UserNamespace.current == nil {
-            members += [("cgroupsPath", .text(controlGroup)), ("resources", .object(resourceMembers))]
-        }
+        // A rootless node applies limits itself, and the kernel already denies its steps access to devices.
+        let cgroup = JSONValue(UserNamespace.current == nil ? ["cgroupsPath": controlGroup, "resources": limits] : [:])
         let own = Set(devices.map(\.device.path))
         let nodes = (isInsecure ? MachineDevice.all().filter { !own.contains($0.path) } : []) + devices.map(\.device)
-        if !nodes.isEmpty { members.append(("devices", .array(nodes.map(Self.json)))) }
-        if !isInsecure {
-            members.append(("seccomp", SeccompProfile.specification))
-            members.append(("maskedPaths", .strings(Self.maskedPaths)))
-            members.append(("readonlyPaths", .strings(Self.readOnlyPaths)))
-        }
-        return .object(members)
+        let sandbox = JSONValue([
+            "seccomp": SeccompProfile.specification, "maskedPaths": Self.maskedPaths, "readonlyPaths": Self.readOnlyPaths,
+        ])
+        return JSONValue(["namespaces": namespaces]) + cgroup + JSONValue(omittingEmpty: ["devices": nodes.map(Self.json)])
+            + (isInsecure ? JSONValue([:]) : sandbox)
     }
 
-    private var resourceMembers: [(String, JSONText)] {
+    private var limits: JSONValue {
         let rules = Self.devices + devices.filter { "bc".contains($0.device.type) }.map(Self.rule)
-        var members: [(String, JSONText)] = [("devices", .array(isInsecure ? [Self.allDevices] : rules))]
-        guard let resources else { return members }
-        var memory: [(String, JSONText)] = []
-        if resources.memory != 0 { memory.append(("limit", .number(resources.memory))) }
-        if resources.memorySwap != 0 { memory.append(("swap", .number(resources.memorySwap))) }
-        if !memory.isEmpty { members.append(("memory", .object(memory))) }
-        var cpu: [(String, JSONText)] = []
-        if resources.cpuShares != 0 { cpu.append(("shares", .unsigned(resources.cpuShares))) }
-        if resources.cpuPeriod != 0 { cpu.append(("period", .unsigned(resources.cpuPeriod))) }
-        if resources.cpuQuota != 0 { cpu.append(("quota", .number(resources.cpuQuota))) }
-        if !resources.cpusetCpus.isEmpty { cpu.append(("cpus", .text(resources.cpusetCpus))) }
-        if !resources.cpusetMems.isEmpty { cpu.append(("mems", .text(resources.cpusetMems))) }
-        if !cpu.isEmpty { members.append(("cpu", .object(cpu))) }
-        return members
+        let memory = JSONValue(omittingEmpty: ["limit": resources?.memory, "swap": resources?.memorySwap])
+        let cpu = JSONValue(omittingEmpty: [
+            "shares": resources?.cpuShares, "period": resources?.cpuPeriod, "quota": resources?.cpuQuota,
+            "cpus": resources?.cpusetCpus, "mems": resources?.cpusetMems,
+        ])
+        return JSONValue([
+            "devices": isInsecure ? [Self.allDevices] : rules, "memory": memory.members.isEmpty ? nil : memory,
+            "cpu": cpu.members.isEmpty ? nil : cpu,
+        ])
     }
 
-    private static let allDevices: JSONText = .object([("allow", .boolean(true)), ("access", "rwm")])
+    private static let allDevices = JSONValue(["allow": true, "access": "rwm"])
 
-    private static let devices: [JSONText] =
-        [.object([("allow", .boolean(false)), ("access", "rwm")])]
+    private static let devices: [JSONValue] =
+        [JSONValue(["allow": false, "access": "rwm"])]
         + DeviceRule.ofSteps.map { rule in
-            var members: [(String, JSONText)] = [("allow", .boolean(true)), ("type", .text(rule.type.rawValue))]
-            if let major = rule.major { members.append(("major", .number(major))) }
-            if let minor = rule.minor { members.append(("minor", .number(minor))) }
-            return .object(members + [("access", .text(rule.access))])
+            JSONValue([
+                "allow": true, "type": rule.type.rawValue, "major": rule.major, "minor": rule.minor, "access": rule.access,
+            ])
         }
 
-    private static func rule(_ entry: (device: MachineDevice, access: String)) -> JSONText {
-        .object([
-            ("allow", .boolean(true)), ("type", .text(entry.device.type)), ("major", .number(entry.device.major)),
-            ("minor", .number(entry.device.minor)), ("access", .text(entry.access)),
+    private static func rule(_ entry: (device: MachineDevice, access: String)) -> JSONValue {
+        JSONValue([
+            "allow": true, "type": entry.device.type, "major": entry.device.major,
+            "minor": entry.device.minor, "access": entry.access,
         ])
     }
 
-    private static func json(_ hook: DeviceEdits.Hook) -> JSONText {
-        var members: [(String, JSONText)] = [("path", .text(hook.path))]
-        if !hook.arguments.isEmpty { members.append(("args", .strings(hook.arguments))) }
-        if !hook.environment.isEmpty { members.append(("env", .strings(hook.environment))) }
-        if let timeout = hook.timeout { members.append(("timeout", .number(timeout))) }
-        return .object(members)
+    private static func json(_ hook: DeviceEdits.Hook) -> JSONValue {
+        JSONValue(omittingEmpty: ["path": hook.path, "args": hook.arguments, "env": hook.environment])
+            + JSONValue(["timeout": hook.timeout])
     }
 
-    private static func json(_ mount: Mount) -> JSONText {
-        .object([
-            ("destination", .text(mount.destination)), ("type", .text(mount.type)), ("source", .text(mount.source)),
-            ("options", .strings(mount.options)),
+    private static func json(_ mount: Mount) -> JSONValue {
+        JSONValue([
+            "destination": mount.destination, "type": mount.type, "source": mount.source,
+            "options": mount.options,
         ])
     }
 
-    private static func json(_ device: MachineDevice) -> JSONText {
-        .object([
-            ("path", .text(device.path)), ("type", .text(device.type)), ("major", .number(device.major)),
-            ("minor", .number(device.minor)), ("fileMode", .number(device.mode)), ("uid", .number(device.uid)),
-            ("gid", .number(device.gid)),
+    private static func json(_ device: MachineDevice) -> JSONValue {
+        JSONValue([
+            "path": device.path, "type": device.type, "major": device.major,
+            "minor": device.minor, "fileMode": device.mode, "uid": device.uid,
+            "gid": device.gid,
         ])
     }
 
-    private static func json(_ limit: Pb_Ulimit) -> JSONText {
-        .object([
-            ("type", .text("RLIMIT_" + limit.name.uppercased())), ("hard", .number(limit.hard)),
-            ("soft", .number(limit.soft)),
+    private static func json(_ limit: Pb_Ulimit) -> JSONValue {
+        JSONValue([
+            "type": "RLIMIT_" + limit.name.uppercased(), "hard": limit.hard,
+            "soft": limit.soft,
         ])
     }
 }

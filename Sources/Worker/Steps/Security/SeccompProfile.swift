@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The system calls that a sandboxed step may make: equivalent to Docker's default profile for its capabilities.
 ///
 /// What is not named gives EPERM. Left out, because they need a capability that steps do not have or reach over the
@@ -49,6 +51,9 @@ enum SeccompProfile {
         case allow
         /// The call returns this errno.
         case errno(UInt16)
+
+        var name: String { self == .allow ? "SCMP_ACT_ALLOW" : "SCMP_ACT_ERRNO" }
+        var errorNumber: UInt16? { if case .errno(let number) = self { number } else { nil } }
     }
 
     /// A condition on one argument of a call, by its position from 0.
@@ -95,35 +100,28 @@ enum SeccompProfile {
         ]
 
     /// The profile as the runtime's configuration has it (OCI runtime spec, `linux.seccomp`).
-    static let specification: JSONText = .object(
-        members(of: defaultAction, key: "defaultAction", code: "defaultErrnoRet") + [
-            ("architectures", .strings(architectures.map { "SCMP_ARCH_" + $0.uppercased() })),
-            ("syscalls", .array(rules.map(json))),
+    static let specification = JSONValue([
+        "defaultAction": defaultAction.name, "defaultErrnoRet": defaultAction.errorNumber,
+        "architectures": architectures.map { "SCMP_ARCH_" + $0.uppercased() }, "syscalls": rules.map(json),
+    ])
+
+    private static func json(_ rule: Rule) -> JSONValue {
+        JSONValue([
+            "names": rule.calls, "action": rule.action.name, "errnoRet": rule.action.errorNumber,
+            "args": rule.condition.map { [json($0)] } ?? [],
         ])
-
-    private static func members(of action: Action, key: String, code: String) -> [(String, JSONText)] {
-        switch action {
-        case .allow: [(key, "SCMP_ACT_ALLOW")]
-        case .errno(let number): [(key, "SCMP_ACT_ERRNO"), (code, .number(Int64(number)))]
-        }
     }
 
-    private static func json(_ rule: Rule) -> JSONText {
-        .object(
-            [("names", .strings(rule.calls))] + members(of: rule.action, key: "action", code: "errnoRet")
-                + [("args", .array(rule.condition.map { [json($0)] } ?? []))])
-    }
-
-    private static func json(_ condition: Condition) -> JSONText {
-        let (index, value, second, operation): (UInt32, UInt64, UInt64, JSONText) =
+    private static func json(_ condition: Condition) -> JSONValue {
+        let (index, value, second, operation): (UInt32, UInt64, UInt64, String) =
             switch condition {
             case .equal(let argument, let value): (argument, value, 0, "SCMP_CMP_EQ")
             case .notEqual(let argument, let value): (argument, value, 0, "SCMP_CMP_NE")
             case .masked(let argument, let mask, let value): (argument, mask, value, "SCMP_CMP_MASKED_EQ")
             }
-        return .object([
-            ("index", .unsigned(UInt64(index))), ("value", .unsigned(value)), ("valueTwo", .unsigned(second)),
-            ("op", operation),
+        return JSONValue([
+            "index": index, "value": value, "valueTwo": second,
+            "op": operation,
         ])
     }
 }
