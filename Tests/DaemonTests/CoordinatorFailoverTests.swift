@@ -113,11 +113,11 @@ struct CoordinatorFailoverTests {
             for (number, node) in cluster.nodes[1...].enumerated() {
                 let path = "\(cluster.root)/brought\(number)"
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
-                await node.parts.copies.bring(directory, into: path) { _, _, _, _, _ in }
+                await node.parts.copies.bring(directory, into: path) { _ in }
                 #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
                 // Nobody has one of another directory.
                 try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
-                await node.parts.copies.bring(Digest.of([2]), into: path + "-other") { _, _, _, _, _ in }
+                await node.parts.copies.bring(Digest.of([2]), into: path + "-other") { _ in }
                 #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
             }
         }
@@ -135,25 +135,5 @@ struct CoordinatorFailoverTests {
             _ = try? await link.watching { try await executor.receive() }
             #expect(link.isLost == isLost)
         }
-    }
-
-    // MARK: Messages about directories
-
-    @Test func `messages about copies of directories come through whole, or not at all`() throws {
-        let (directory, layer) = (Digest.of([1]), LayerDescriptor(id: Digest.of([2]), bytes: 3))
-        let messages: [ContextMessage] = [
-            .keep(directory: directory, layer), .find(directory: directory), .copy(nil), .copy(layer),
-        ]
-        for message in messages {
-            let bytes = message.encoded()
-            #expect(try ContextMessage(decoding: bytes) == message)
-            for count in bytes.indices {
-                #expect(throws: CodecError.self) { try ContextMessage(decoding: Array(bytes.prefix(count))) }
-            }
-            #expect(throws: CodecError.self) { try ContextMessage(decoding: bytes + [0]) }
-        }
-        var endless = ContextMessage.copy(layer).encoded()
-        endless.replaceSubrange(endless.count - 8..<endless.count, with: [UInt8](repeating: 0xFF, count: 8))
-        #expect(throws: CodecError.self) { try ContextMessage(decoding: endless) }
     }
 }

@@ -28,12 +28,12 @@ struct KeylessClusterTests {
         let session = DirectorySession(
             id: "s", directory: "/", secrets: ["token": "t0p"],
             login: RegistryCredentials(username: "ann", secret: "word"))
-        let service = SessionServer(session: { _ in session }, givesSecrets: hasKey)
+        let service = SessionServer(session: { _ in session }, hasClusterKey: hasKey)
         for ask in [Peerbuild_Peer_V1_SessionRequest.OneOf_Ask.secret("token"), .credentialsHost("registry.test")] {
             let (near, far) = MemoryStream.pair()
             try await near.send(
                 Peerbuild_Peer_V1_SessionRequest.with {
-                    $0.build = "b"
+                    $0.requester.build = "b"
                     $0.ask = ask
                 })
             try await service.serve(far)
@@ -57,8 +57,8 @@ struct KeylessClusterTests {
         let dialer = CuriousDialer()
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
-            counters: RuntimeCounters(), standing: PeerReputation(), givesLogins: hasKey, logger: logger)
-        let login = RegistryLogin(username: "ann", secret: "word")
+            counters: RuntimeCounters(), standing: PeerReputation(), hasClusterKey: hasKey, logger: logger)
+        let login = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(
             reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in login })
@@ -108,7 +108,7 @@ private final class CuriousDialer: PeerDialer {
             if case .askResolution(_, let marks) = try ShareMessage(decoding: first) {
                 return words.withLock { $0.append("\(marks.count) marks") }
             }
-            try await far.send(ShareMessage.wantLogin(host: "registry.test").encoded)
+            try await far.send(ShareMessage.wantLogin(host: "registry.test").proto)
             guard let bytes = try await far.receive(), case .login(let login) = try ShareMessage(decoding: bytes) else {
                 return
             }

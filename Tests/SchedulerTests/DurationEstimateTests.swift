@@ -6,7 +6,7 @@ import Solver
 import Testing
 
 @Suite struct DurationEstimateTests {
-    private func step(_ build: String, chain: Double, isSmall: Bool = false) -> SlotRequest {
+    private func step(_ build: BuildID, chain: Double, isSmall: Bool = false) -> SlotRequest {
         SlotRequest(
             build: build, outlook: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
     }

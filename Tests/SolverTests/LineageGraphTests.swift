@@ -15,7 +15,7 @@ import Testing
         shared = builder.run("shared", on: builder.source("docker-image://base"))
     }
 
-    private mutating func build(_ name: String, _ target: Edge) throws {
+    private mutating func build(_ name: BuildID, _ target: Edge) throws {
         try world.request(name, builder.graph(for: target))
         world.settle()
     }
@@ -63,8 +63,8 @@ import Testing
     }
 
     @Test mutating func `of two records that grew from two results one counts, and the other step runs again`() throws {
-        for stage in ["left", "right"] {
-            try build(stage, builder.run(stage, on: shared))
+        for stage: BuildID in ["left", "right"] {
+            try build(stage, builder.run(stage.rawValue, on: shared))
             world.send(.released(build: stage))
             dropRecords(of: "shared")
         }

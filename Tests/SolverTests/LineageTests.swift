@@ -18,7 +18,7 @@ import Testing
 
     /// Runs a build to its end, and returns the commands that ran.
     @discardableResult
-    private mutating func build(_ target: Edge, as name: String = "build") throws -> [String] {
+    private mutating func build(_ target: Edge, as name: BuildID = "build") throws -> [String] {
         let before = world.ran.count
         world.fulfilled[name] = nil
         try world.request(name, builder.graph(for: target))

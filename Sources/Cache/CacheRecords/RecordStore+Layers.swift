@@ -7,35 +7,6 @@ internal import Synchronization
 ///
 /// They are hints: a layer without a row is none the worse, and a row without a layer is taken away when somebody compares.
 extension RecordStore {
-    /// The tables are additions to the first schema, so that an earlier version can still open the file.
-    private static let layerSchema = [
-        """
-        CREATE TABLE layers (
-            layer BLOB PRIMARY KEY CHECK (length(layer) = 32), bytes INTEGER NOT NULL, created INTEGER NOT NULL,
-            last_used INTEGER NOT NULL, uses INTEGER NOT NULL, kind TEXT NOT NULL, description TEXT NOT NULL, parent BLOB
-        ) WITHOUT ROWID
-        """,
-        """
-        CREATE TABLE record_uses (
-            key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, uses INTEGER NOT NULL
-        ) WITHOUT ROWID
-        """,
-        // What records of an earlier version tell: the first that names a layer made it.
-        """
-        INSERT INTO layers
-        SELECT layer, bytes, min(created), created, 0, 'regular', description, NULL
-        FROM record_layers JOIN records USING (key) GROUP BY layer
-        """,
-    ]
-
-    static func prepareLayers(_ connection: SQLiteConnection) throws(RecordStoreError) {
-        let found = try connection.run("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'layers'")
-        guard found.isEmpty else { return }
-        try connection.transaction { () throws(RecordStoreError) in
-            for statement in layerSchema { try connection.run(statement) }
-        }
-    }
-
     // MARK: Changes
 
     /// A use of a layer that no record tells of, such as a client's directory.
@@ -56,12 +27,6 @@ extension RecordStore {
         }
     }
 
-    static func write(_ uses: [Digest: LayerUse], to connection: SQLiteConnection) throws(RecordStoreError) {
-        for (layer, use) in uses {
-            try write(layer, use.facts, uses: use.count, to: connection)
-        }
-    }
-
     /// Notes layers that were found on the disk and have no facts yet; of the others nothing changes.
     package func learn(_ layers: [(layer: Digest, facts: LayerFacts)]) throws(RecordStoreError) {
         try changing { (connection) throws(RecordStoreError) in
@@ -69,7 +34,7 @@ extension RecordStore {
         }
     }
 
-    private static func write(
+    static func write(
         _ layer: Digest, _ facts: LayerFacts, uses: Int64, to connection: SQLiteConnection
     ) throws(RecordStoreError) {
         // Who made it says most; a layer of a directory and one of a step may be equal.
@@ -115,8 +80,8 @@ extension RecordStore {
         }
         try changing { (connection) throws(RecordStoreError) in
             for key in keys {
-                try connection.run("DELETE FROM records WHERE key = ?", [.blob(key.digest.bytes)])
-                try connection.run("DELETE FROM aliases WHERE alias = ?", [.blob(key.digest.bytes)])
+                try connection.run("DELETE FROM records WHERE key = ?", [key.value])
+                try connection.run("DELETE FROM aliases WHERE alias = ?", [key.value])
             }
             for layer in layers { try connection.run("DELETE FROM layers WHERE layer = ?", [.blob(layer.bytes)]) }
         }
@@ -215,12 +180,6 @@ extension RecordStore {
         let hasLayers = "EXISTS (SELECT 1 FROM record_layers WHERE key = records.key)"
         let isStale = "last_used <= (SELECT last_used FROM records WHERE \(hasLayers) ORDER BY 1 LIMIT 1) - 86400"
         return try rows("SELECT key FROM records WHERE NOT \(hasLayers)" + (onlyStale ? " AND " + isStale : ""))
-            .compactMap { $0.first?.digest.map(CacheKey.init) }
+            .compactMap { $0.first?.cacheKey }
     }
-}
-
-extension SQLiteConnection.Value {
-    var integer: Int64? { if case .integer(let number) = self { number } else { nil } }
-
-    var digest: Digest? { if case .blob(let bytes) = self { Digest(bytes: bytes) } else { nil } }
 }

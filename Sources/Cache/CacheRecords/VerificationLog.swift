@@ -31,14 +31,12 @@ package struct VerificationLog: Sendable {
     /// Records that the step with these keys has finished reading `layers`.
     package func noteReads(of layers: [Digest], by keys: [CacheKey]) throws(RecordStoreError) {
         let insert = "INSERT OR REPLACE INTO unverified_reads (layer, key) VALUES (?, ?)"
-        try write(layers.flatMap { layer in keys.map { (insert, [.blob(layer.bytes), .blob($0.digest.bytes)]) } })
+        try write(layers.flatMap { layer in keys.map { (insert, [.blob(layer.bytes), $0.value]) } })
     }
 
     /// The sequence number of the latest read; take it before a verification starts.
     package func lastRead() throws(RecordStoreError) -> Int64 {
-        guard case .integer(let last)? = try store.rows("SELECT max(sequence) FROM unverified_reads").first?.first
-        else { return 0 }
-        return last
+        try store.rows("SELECT max(sequence) FROM unverified_reads").first?.first?.integer ?? 0
     }
 
     /// The keys of the steps that have read `layer` since it was last verified.
@@ -79,9 +77,7 @@ package struct VerificationLog: Sendable {
     package func verificationTimes() throws(RecordStoreError) -> [Digest: Int64] {
         var times: [Digest: Int64] = [:]
         for row in try store.rows("SELECT digest, time FROM verifications") {
-            guard case .blob(let bytes) = row[0], let digest = Digest(bytes: bytes), case .integer(let time) = row[1]
-            else { continue }
-            times[digest] = time
+            if let digest = row[0].digest { times[digest] = row[1].integer }
         }
         return times
     }
@@ -117,7 +113,7 @@ package struct VerificationLog: Sendable {
 
     /// Records that these keys have been revoked.
     package func finishRevocations(of keys: [CacheKey]) throws(RecordStoreError) {
-        try write(keys.map { ("DELETE FROM pending_revocations WHERE key = ?", [.blob($0.digest.bytes)]) })
+        try write(keys.map { ("DELETE FROM pending_revocations WHERE key = ?", [$0.value]) })
     }
 
     // MARK: SQL
@@ -138,9 +134,6 @@ package struct VerificationLog: Sendable {
     }
 
     private func digests(_ sql: String, _ values: [SQLiteConnection.Value] = []) throws(RecordStoreError) -> [Digest] {
-        try store.rows(sql, values).compactMap { row in
-            guard case .blob(let bytes)? = row.first else { return nil }
-            return Digest(bytes: bytes)
-        }
+        try store.rows(sql, values).compactMap { $0.first?.digest }
     }
 }

@@ -26,15 +26,6 @@ package struct MapDelta: Hashable, Sendable {
     /// The part of a hash that deltas know it by: two of 100,000 keys share 32 bits, and owners count.
     static func short(_ hash: UInt64) -> UInt32 { UInt32(truncatingIfNeeded: hash >> 32) }
 
-    init(epoch: UInt32, sequence: UInt32, root: UInt32, isPartial: Bool, adds: [UInt32], removes: [UInt32]) {
-        self.epoch = epoch
-        self.sequence = sequence
-        self.root = root
-        self.isPartial = isPartial
-        self.adds = adds
-        self.removes = removes
-    }
-
     /// Encoded size in bytes.
     var byteCount: Int { Self.headerBytes + Self.byteCount(adds) + Self.byteCount(removes) }
 
@@ -55,9 +46,11 @@ package struct MapDelta: Hashable, Sendable {
         encode(list, into: &writer)
         return writer.bytes.count
     }
+}
 
-    // MARK: Coding
+// MARK: Coding
 
+extension MapDelta {
     func encode(into writer: inout ByteWriter) {
         writer.append(epoch)
         writer.append(sequence)

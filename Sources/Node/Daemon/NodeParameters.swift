@@ -120,11 +120,11 @@ package struct NodeParameters: Sendable {
     package static let advertiseMax = 3
 
     /// Whether only nodes with a key can join; without, any program on this machine can.
-    package var hasClusterKey: Bool { keys.isSecret }
+    package var hasClusterKey: Bool { keys.hasClusterKey }
 
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
-        NodeCapabilities(entitlements: Array(entitlements)).union(networkMode == .none ? .noStepNetwork : [])
+        NodeCapabilities(entitlements: entitlements.map { Entitlement($0) }).union(networkMode == .none ? .noStepNetwork : [])
     }
 
     /// The capabilities of a node with these settings, including those that it detects.

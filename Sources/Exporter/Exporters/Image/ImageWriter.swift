@@ -21,14 +21,14 @@ package struct ImageWriter: Sendable {
         "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
     ]
 
-    let content: ContentStore
-    let snapshots: SnapshotStore
-    let index: LayerBlobIndex
+    let loader: ImageLoader
     let registry: RegistryClient
     let credentials: any CredentialSource
     let blobFetcher: BlobFetcher?
     let progress: OperationContext.Progress
     private let verified = VerifiedBlobs()
+
+    var content: ContentStore { loader.content }
 
     /// Makes an exporter for one client.
     ///
@@ -37,11 +37,9 @@ package struct ImageWriter: Sendable {
     package init(
         loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
         blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) {
-        content = loader.content
-        snapshots = loader.snapshots
-        index = loader.index
+        self.loader = loader
         self.registry = registry
         self.credentials = credentials
         self.blobFetcher = blobFetcher
@@ -65,7 +63,7 @@ package struct ImageWriter: Sendable {
                 "exporter option \"compression=estargz\" conflicts with \"oci-mediatypes=false\"; remove one of them")
         }
         let packer = LayerPacker(
-            content: content, snapshots: snapshots, index: index, compression: compression,
+            loader: loader, compression: compression,
             isForced: try input.flag("force-compression", default: false),
             usesOCITypes: usesOCITypes, keepsForeign: try input.flag("prefer-nondist-layers", default: false))
         let hasIndex = try input.hasIndex(kind)
@@ -95,7 +93,7 @@ package struct ImageWriter: Sendable {
     private func part(
         _ item: ExportInput.Item, of input: ExportInput, packer: LayerPacker, annotations: ImageAnnotations
     ) async throws -> (part: AssembledImage.Part, created: String?) {
-        progress("exporting layers", "", 0, 0, false)
+        progress(.started("exporting layers"))
         let epoch = try input.epoch(for: item)
         let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
@@ -103,11 +101,11 @@ package struct ImageWriter: Sendable {
         let layers = try await Span.around("export layers") {
             try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
         }
-        progress("exporting layers", "", 0, 0, true)
+        progress(.done("exporting layers"))
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
             baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
-            baseHistory: base?.history ?? [], inlineCache: item.inlineCache ?? input.inlineCache(for: item))
+            baseHistory: base?.history ?? [], inlineCache: input.inlineCache(for: item))
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes
         let config = try store(
@@ -151,7 +149,7 @@ package struct ImageWriter: Sendable {
 
     private func store(_ bytes: [UInt8], mediaType: String, label: String) throws -> Descriptor {
         let digest = try content.put(bytes)
-        progress("\(label) \(digest)", "", 0, 0, true)
+        progress(.done("\(label) \(digest)"))
         return Descriptor(mediaType: mediaType, digest: digest, size: Int64(bytes.count))
     }
 
@@ -166,7 +164,6 @@ package struct ImageWriter: Sendable {
 
     private func fetch(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
         if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) { return }
-        let loader = ImageLoader(content: content, snapshots: snapshots, index: index)
         var failure: (any Error)?
         var wanted = blob
         for origin in origins {

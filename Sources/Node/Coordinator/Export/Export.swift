@@ -72,15 +72,15 @@ struct Export: Sendable {
             for warning in exporter.warnings(for: attributes, metadata: result.metadata, besideImage: besideImage) {
                 await build.warn(BuildWarning(vertex: vertex, short: warning))
             }
-            let progress: OperationContext.Progress = { [progress = build.progress] id, name, current, total, done in
-                progress.status(of: vertex, id: id, name: name, current: current, total: total, done: done)
+            let progress: OperationContext.Progress = { [progress = build.progress] status in
+                progress.status(of: vertex, status)
             }
             return try await DamagedData.retrying { isRetry in
-                if isRetry { progress("replacing corrupt data", "", 0, 0, true) }
+                if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
                 trees = try await StatementReader(build: build, node: node).add(result, to: trees)
                 let request = ExportRunner.Request(
-                    build: build.request.reference, exporter: exporter, index: index,
+                    build: build.request.identity, exporter: exporter, index: index,
                     items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
                     isMultiPlatform: result.isMultiPlatform, session: build.request.session)
                 return try await place(request, trees, result, progress)
@@ -99,7 +99,7 @@ struct Export: Sendable {
         let isPush = request.exporter.destination(request.attributes) == .registry
         // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
-            try node.givesSecrets && (isPush || request.session != nil)
+            try node.hasClusterKey && (isPush || request.session != nil)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
         let holders: [PeerID] =

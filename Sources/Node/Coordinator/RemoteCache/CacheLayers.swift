@@ -25,7 +25,7 @@ struct CacheLayers: Sendable {
         _ layers: [(layer: LayerDescriptor, holders: [PeerID])], progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
         let coordinator = node.dialer.selfID
-        let isShared = node.givesSecrets && !isCoordinatorOnly
+        let isShared = node.hasClusterKey && !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
         let shares = HolderShares.shares(
             of: layers.map { layer, holders in
@@ -64,7 +64,7 @@ struct CacheLayers: Sendable {
             var holders: [PeerID] = []
             for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
             let request = CachePush.Request(
-                build: build.request.reference, cache: cache, layers: part.map(\.layer), holders: holders,
+                build: build.request.identity, cache: cache, layers: part.map(\.layer), holders: holders,
                 session: build.request.session)
             blobs.merge(try await write(request, from: holder, progress)) { first, _ in first }
         }

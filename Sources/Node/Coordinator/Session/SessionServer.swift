@@ -9,14 +9,14 @@ internal import SwiftProtobuf
 package struct SessionServer: Sendable {
     /// The clients that are behind an asker at this home node: a vertex that it gave away, or a build; nil when they have
     /// gone.
-    let session: @Sendable (_ asker: String) async -> (any StepSession)?
+    let session: @Sendable (Requester) async -> (any StepSession)?
     /// Whether members hear secrets and logins and talk to agents: only those that have proved a cluster key.
-    let givesSecrets: Bool
+    let hasClusterKey: Bool
 
     /// Answers one question, or carries an agent's connection or an output until it ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_SessionRequest.self)
-        guard let session = await session(request.build) else {
+        guard let session = await session(try PeerMessage.requester(request.requester)) else {
             try await stream.send(
                 Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client that waited for this has gone" })
             await stream.finish()
@@ -24,14 +24,14 @@ package struct SessionServer: Sendable {
         }
         switch request.ask {
         // What needs them stays at home then. A step of another node that this client only waits for gets nothing from it.
-        case .secret where !givesSecrets, .credentialsHost where !givesSecrets, .hasSshAgent_p where !givesSecrets,
-            .registryToken where !givesSecrets:
+        case .secret where !hasClusterKey, .credentialsHost where !hasClusterKey, .hasSshAgent_p where !hasClusterKey,
+            .registryToken where !hasClusterKey:
             try await stream.send(Peerbuild_Peer_V1_SessionReply())
             return await stream.finish()
-        case .sshAgent where !givesSecrets:
+        case .sshAgent where !hasClusterKey:
             throw PeerCallError.malformed("an SSH agent, without a cluster key")
         // Nor may anybody who finds the port write to a client's disk.
-        case .fileOutput where !givesSecrets, .directoryOutput where !givesSecrets:
+        case .fileOutput where !hasClusterKey, .directoryOutput where !hasClusterKey:
             throw PeerCallError.malformed("a result for a client, without a cluster key")
         default: break
         }
@@ -69,9 +69,7 @@ package struct SessionServer: Sendable {
             reply.username = credentials.username
             reply.password = credentials.secret
         case .registryToken(let asked):
-            let request = RegistryTokenRequest(
-                host: asked.host, realm: asked.realm, service: asked.service, scopes: asked.scopes)
-            guard let token = try await session.registryToken(for: request) else { break }
+            guard let token = try await session.registryToken(for: PeerMessage.tokenRequest(asked)) else { break }
             reply.found = true
             reply.token = token.text
             reply.tokenLifetimeSeconds = token.lifetimeSeconds

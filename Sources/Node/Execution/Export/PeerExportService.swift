@@ -22,7 +22,7 @@ package struct PeerExportService: Sendable {
     /// Exports for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
-        try await BuildScope.joining(message.build, traceparent: message.traceparent) {
+        try await BuildScope.joining(message.build.id) {
             try await serve(try Self.request(message, dialer), on: stream)
         }
     }
@@ -33,15 +33,8 @@ package struct PeerExportService: Sendable {
         try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExportEvent?.self) { group in
             group.addTask {
                 defer { continuation.finish() }
-                return await result(of: request) { id, name, current, total, done in
-                    continuation.yield(
-                        .with {
-                            $0.progress.id = id
-                            $0.progress.name = name
-                            $0.progress.current = current
-                            $0.progress.total = total
-                            $0.progress.done = done
-                        })
+                return await result(of: request) { status in
+                    continuation.yield(.with { $0.progress = PeerMessage.progress(status) })
                 }
             }
             group.addTask {
@@ -90,7 +83,7 @@ package struct PeerExportService: Sendable {
             guard let trees, let coordinator = request.coordinator else {
                 throw PeerCallError.malformed("an export of type \(request.exporter.type), which this node cannot send")
             }
-            request.session = RemoteClient(build: request.build, coordinator: coordinator, dialer: dialer, trees: trees)
+            request.session = RemoteClient(build: request.build.id, coordinator: coordinator, dialer: dialer, trees: trees)
         }
         return try await TransferTally.counting { try await runner.run(request, progress: progress) }
     }
@@ -115,9 +108,9 @@ package struct PeerExportService: Sendable {
         }
         let session =
             message.hasSession_p
-            ? RemoteSession(asker: message.build, coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
+            ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator), dialer: dialer) : nil
         var request = ExportRunner.Request(
-            build: message.build, exporter: exporter, index: Int(message.index), items: items,
+            build: PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), items: items,
             attributes: message.attributes, metadata: metadata, isMultiPlatform: message.platforms, session: session)
         request.coordinator = PeerID(rawValue: message.coordinator)
         return request
@@ -129,31 +122,23 @@ package struct PeerExportService: Sendable {
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: MovedBytes) {
-        // A node that does not know statements would leave them out.
-        let isAttested = request.items.contains { !$0.statements.isEmpty }
-        let stream = try await dialer.open(isAttested ? .attestedExport : .export, to: peer)
-        return try await withTaskCancellationHandler {
-            defer { stream.reset() }
+        try await dialer.withStream(.export, to: peer) { stream in
             try await stream.send(message(request))
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
-                case .progress(let status):
-                    progress(status.id, status.name, status.current, status.total, status.done)
+                case .progress(let status): progress(PeerMessage.progress(status))
                 case .done(let done): return (done.response, PeerMessage.moved(done))
                 case .failed(let failure) where failure.blame == FailureCause.work.code: throw BuildError(failure.message)
                 case .failed(let failure): throw PeerMessage.failure(failure)
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")
                 }
             }
-        } onCancel: {
-            stream.reset()
         }
     }
 
     private func message(_ request: ExportRunner.Request) -> Peerbuild_Peer_V1_ExportRequest {
         .with {
-            $0.build = request.build
-            $0.traceparent = BuildScope.traceparent
+            $0.build = PeerMessage.identity(request.build)
             $0.coordinator = dialer.selfID.rawValue
             $0.hasSession_p = request.session != nil
             $0.attributes = request.attributes

@@ -1,0 +1,398 @@
+internal import CacheMap
+internal import CacheRecords
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import ContentStore
+internal import Coordinator
+internal import Execution
+internal import Files
+internal import GarbageCollection
+internal import GitSource
+internal import Gossip
+internal import ImageSource
+package import Interfaces
+internal import Logging
+internal import OCI
+internal import Snapshots
+internal import Tasks
+internal import Worker
+
+/// What a node keeps between builds: layers, blobs, and directories of clients and of cache mounts.
+extension Node: LocalCache {
+    private static let second: Int64 = 1_000_000_000
+    /// SQLite alone keeps some mebibytes of journal.
+    private static let ownBytesShown: Int64 = 16 << 20
+    /// In front of a pull's layer: what only says hex digits is a layer.
+    static let pullPrefix = "pull:"
+    /// Keys that other nodes' digests are searched for in one go; builds have a turn then.
+    private static let keysAtOnce = 1_024
+    /// Records of one layer that tell who has it: a base image is part of thousands.
+    private static let recordsCounted = 64
+
+    var stores: NodeStores { root.stores }
+
+    package func diskUsage() async throws -> DiskUsageReport {
+        let keepers = try await layerKeepers()
+        let contexts = await coordinator.local.usage()
+        let repositories = await executing.repositories.store.usage()
+        let awaited = await coordinator.solver.awaitedHere
+        // A large store takes a while: nobody else waits for it.
+        return try await BlockingThread.run { [self] in
+            let versions = executing.mounts.versions
+            let directories = directoryUsage(contexts, repositories)
+            let records =
+                try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
+                + ownUsage()
+            let disk = GarbageCollector.space(at: settings.root)
+            return DiskUsageReport(
+                records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
+        }
+    }
+
+    /// Counts the layer of a cache mount's version as a part of its directory, with which it goes.
+    private static func folding(_ versions: [String: Digest], in records: [CacheUsage]) -> [CacheUsage] {
+        guard !versions.isEmpty else { return records }
+        let layers = Set(versions.values.map(\.hex))
+        var sizes = Dictionary(records.filter { layers.contains($0.id) }.map { ($0.id, $0.size) }) { size, _ in size }
+        return records.filter { !layers.contains($0.id) }.map { record in
+            var record = record
+            if let layer = versions[record.id] { record.size += sizes.removeValue(forKey: layer.hex) ?? 0 }
+            return record
+        }
+    }
+
+    /// A replicator for `--min-copies`.
+    var minimumCopies: Replicator {
+        Replicator(
+            copies: settings.disk.copiesMin - 1, costMin: settings.disk.copiedCostMin, stores: stores,
+            records: executing.records, digests: peers.digests, dialer: peers.cluster)
+    }
+
+    /// Lets the disk's keeper see and remove what lies on it.
+    func keepDisk() async {
+        await executing.disk.start(
+            GarbageCollector.Account(
+                report: { [weak self] in
+                    guard let self else { throw CancellationError() }
+                    return try await diskUsage()
+                }, promised: { [weak self] in await self?.promised($0) ?? [] },
+                remove: { [weak self] in try await self?.removeUsage($0, promisedUntil: $1, removed: $2) },
+                layerBytes: { [snapshots = stores.snapshots] in snapshots.totals.bytes }))
+    }
+
+    private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
+        let snapshots = stores.snapshots
+        let facts = try stores.records.layers()
+        let passing = executing.trial.passingLayer
+        return try snapshots.list().filter { $0 != passing }.compactMap { layer in
+            guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
+            let known = facts[layer] ?? LayerFacts(bytes: 0, created: created)
+            var usage = CacheUsage(
+                id: layer.hex, kind: known.kind.rawValue, size: snapshots.diskBytes(of: layer),
+                created: created * Self.second)
+            usage.lastUsed = known.lastUsed * Self.second
+            usage.useCount = known.uses
+            usage.text = known.text
+            usage.parents = known.parent.map { [$0.hex] } ?? []
+            usage.keepers = keepers[layer] ?? []
+            usage.isInUse = snapshots.isNeeded(layer) || executing.records.isPromised(layer) || awaited.contains(layer)
+            return usage
+        }
+    }
+
+    /// Nodes that keep layers of this one longer, as far as their digests tell: whoever has a record has all its layers.
+    private func layerKeepers() async throws -> [Digest: [PeerID]] {
+        // A draining node may leave, and counts on this node's copy.
+        let staying = Set(peers.cluster.livePeers.filter { !$0.load.isDraining }.map(\.id))
+        guard !staying.isEmpty else { return [:] }
+        let keys = try await BlockingThread.run { [stores] in try stores.records.keysByLayer() }
+        var rest = Array(Set(keys.values.joined()))[...]
+        var holders: [CacheKey: [PeerID]] = [:]
+        while !rest.isEmpty {
+            let some = Array(rest.prefix(Self.keysAtOnce))
+            rest = rest.dropFirst(some.count)
+            for (key, peers) in zip(some, await peers.digests.holders(of: some)) where !peers.isEmpty {
+                holders[key] = peers.filter(staying.contains)
+            }
+        }
+        return keys.reduce(into: [:]) { keepers, entry in
+            // All records that name a layer go with it: who lacks one of them is no keeper.
+            guard entry.value.count <= Self.recordsCounted else { return }
+            var counts: [PeerID: Int] = [:]
+            for key in entry.value { for peer in holders[key] ?? [] { counts[peer, default: 0] += 1 } }
+            keepers[entry.key] = ReplicaRanking.keepers(
+                of: entry.key, among: Set(counts.filter { $0.value == entry.value.count }.keys), before: selfID,
+                copies: settings.disk.copiesMin)
+        }
+    }
+
+    /// The names of those layers that one of their keepers has, and keeps for the lifetime of a lease.
+    private func promised(_ things: [CacheUsage]) async -> Set<String> {
+        var wanted: [PeerID: [Digest]] = [:]
+        for thing in things {
+            guard let layer = Digest(hex: thing.id) else { continue }
+            for keeper in thing.keepers { wanted[keeper, default: []].append(layer) }
+        }
+        let calls = PeerCalls(dialer: peers.cluster)
+        return await withTaskGroup(of: Set<Digest>.self) { group in
+            for (keeper, layers) in wanted {
+                group.addTask {
+                    var kept: Set<Digest> = []
+                    for start in stride(from: 0, to: layers.count, by: PeerMessage.layersMax) {
+                        let some = Array(layers[start..<min(layers.count, start + PeerMessage.layersMax)])
+                        // A node that does not answer promises nothing more.
+                        guard let answer = try? await calls.lease(some, at: keeper) else { break }
+                        kept.formUnion(answer)
+                    }
+                    return kept
+                }
+            }
+            return await group.reduce(into: []) { $0.formUnion($1.map(\.hex)) }
+        }
+    }
+
+    private func blobUsage() throws -> [CacheUsage] {
+        try stores.blobs.list().compactMap { blob in
+            guard let facts = stores.blobs.facts(of: blob) else { return nil }
+            var usage = CacheUsage(
+                id: "\(blob)", kind: "regular", size: facts.bytes, created: facts.written)
+            usage.lastUsed = facts.read
+            usage.text = "blobs of images and downloads"
+            usage.isInUse = stores.blobs.isInUse(blob)
+            return usage
+        }
+    }
+
+    private func directoryUsage(
+        _ contexts: [LocalSources.Usage], _ repositories: [(name: String, directory: KeptDirectory, isInUse: Bool)]
+    ) -> [CacheUsage] {
+        let mounts = steps.cacheMounts().map { ($0.name, $0.directory, $0.isInUse, "exec.cachemount", nil as Digest?) }
+        let contexts = contexts.map {
+            ($0.name, $0.directory, $0.isInUse, LayerFacts.Kind.localSource.rawValue, $0.layer)
+        }
+        let repositories = repositories.map {
+            ($0.name, $0.directory, $0.isInUse, "regular", nil as Digest?)
+        }
+        return (mounts + contexts + repositories).compactMap { name, directory, isInUse, kind, layer in
+            guard let facts = directory.facts else { return nil }
+            var usage = CacheUsage(
+                id: name, kind: kind, size: directory.bytes(isInUse: isInUse), created: facts.created * Self.second)
+            usage.lastUsed = facts.lastUsed * Self.second
+            usage.useCount = facts.uses
+            usage.text = facts.text
+            usage.isMutable = true
+            usage.isInUse = isInUse
+            // The layer has the same files: without the directory's names they would stay on the disk.
+            usage.parents = layer.map { [$0.hex] } ?? []
+            return usage
+        }
+    }
+
+    /// Layers that came in part.
+    private func pullUsage() throws -> [CacheUsage] {
+        try stores.snapshots.partialPulls.list().compactMap { layer, path, isInUse in
+            let directory = KeptDirectory(path: path)
+            guard let facts = directory.facts else { return nil }
+            var usage = CacheUsage(
+                id: Self.pullPrefix + layer.hex, kind: "regular", size: DiskShare(of: path).bytes,
+                created: facts.created * Self.second)
+            usage.lastUsed = facts.lastUsed * Self.second
+            usage.text = "part of a layer of another node"
+            usage.isInUse = isInUse
+            return usage
+        }
+    }
+
+    /// What the node keeps for itself, which has limits of its own; a little is not worth a line.
+    private func ownUsage() -> [CacheUsage] {
+        let names = [
+            "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
+        ]
+        let bytes = names.reduce(0) { $0 + DiskShare(of: "\(settings.root)/\($1)").bytes }
+        guard bytes >= Self.ownBytesShown else { return [] }
+        let created = KeptDirectory(path: settings.root + "/history").facts?.created ?? 0
+        var usage = CacheUsage(id: "node", kind: "internal", size: bytes, created: created * Self.second)
+        usage.text = "records of builds and of the cache"
+        usage.isInUse = true
+        return [usage]
+    }
+}
+
+/// How a node lets go of what it keeps, unless somebody needs it.
+extension Node {
+    /// Layers whose records are deleted with one write to the disk; builds wait meanwhile.
+    private static let removedAtOnce = 256
+
+    package func removeUsage(
+        _ records: [CacheUsage], removed: @escaping @Sendable (CacheUsage) async throws -> Void
+    ) async throws {
+        try await removeUsage(records, promisedUntil: nil, removed: removed)
+    }
+
+    /// Removes what is not in use; after `promisedUntil` only what does not count on another node's copy.
+    func removeUsage(
+        _ records: [CacheUsage], promisedUntil: ContinuousClock.Instant?,
+        removed: @escaping @Sendable (CacheUsage) async throws -> Void
+    ) async throws {
+        var layers: [(Digest, CacheUsage)] = []
+        // The rest first: a full disk has room for the records' changes then.
+        for usage in records {
+            if !usage.isMutable, let layer = Digest(hex: usage.id) {
+                layers.append((layer, usage))
+            } else if try await remove(usage) {
+                try await removed(usage)
+            }
+        }
+        guard !layers.isEmpty else { return }
+        try await remove(layers, promisedUntil, removed)
+        try await BlockingThread.run { [index = executing.loader.index, snapshots = stores.snapshots] in
+            index.forgetLayers { snapshots.contains($0) }
+        }
+    }
+
+    /// Removes what is no layer, unless it is in use; returns whether it is gone.
+    private func remove(_ usage: CacheUsage) async throws -> Bool {
+        if usage.kind == "exec.cachemount" {
+            return try await BlockingThread.run { [steps] in steps.removeCacheMount(usage.id) }
+        }
+        if usage.id.hasPrefix(RepositoryStore.namePrefix) {
+            return await executing.repositories.store.remove(usage.id)
+        }
+        if usage.isMutable { return await coordinator.local.remove(usage.id) }
+        if usage.id.hasPrefix(Self.pullPrefix), let layer = Digest(hex: usage.id.dropFirst(Self.pullPrefix.count)) {
+            return try await BlockingThread.run { [pulls = stores.snapshots.partialPulls] in pulls.remove(layer) }
+        }
+        guard let blob = Digest(usage.id) else { return false }
+        return try stores.blobs.collect(blob)
+    }
+
+    /// Removes layers with their records, except those that are served, built on, awaited or promised to a peer.
+    private func remove(
+        _ wanted: [(layer: Digest, usage: CacheUsage)], _ promisedUntil: ContinuousClock.Instant?,
+        _ removed: (CacheUsage) async throws -> Void
+    ) async throws {
+        let condemned = executing.records.condemn(await unneeded(wanted.map(\.layer)))
+        defer { executing.records.finishCollection(of: condemned) }
+        // Nobody finds them from here on, but somebody may just have done so.
+        if stores.blobs.isInWork { try await Task.sleep(for: settings.settlingTime) }
+        let layers = await unneeded(condemned)
+        let usages = Dictionary(wanted) { first, _ in first }
+        // Nobody must be told of a record whose layers go: the keys first, a period later the records, then the layers.
+        let isLast = layers.count == stores.snapshots.totals.layers
+        let keys = Set(
+            try layers.flatMap { try stores.records.keys(using: $0) }
+                + stores.records.keysWithoutLayers(onlyStale: !isLast))
+        await peers.digests.remove(try keys.flatMap { try [$0] + stores.records.aliases(of: $0) })
+        do { try await remove(layers, usages, keys, isLast: isLast, promisedUntil, removed) } catch {
+            // Whoever was to hear of it has gone: what is left is there for the other nodes again.
+            try await announceAgain(keys)
+            throw error
+        }
+        try await announceAgain(keys)
+    }
+
+    /// Removes layers whose keys other nodes are no longer told of.
+    private func remove(
+        _ layers: [Digest], _ usages: [Digest: CacheUsage], _ keys: Set<CacheKey>, isLast: Bool,
+        _ promisedUntil: ContinuousClock.Instant?, _ removed: (CacheUsage) async throws -> Void
+    ) async throws {
+        if !keys.isEmpty, !peers.cluster.livePeers.isEmpty { try await Task.sleep(for: peers.gossipPeriod) }
+        // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
+        try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
+        for start in stride(from: 0, to: layers.count, by: Self.removedAtOnce) {
+            let isPromised = promisedUntil.map { ContinuousClock.now < $0 } ?? true
+            let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removedAtOnce)]))
+                .filter { isPromised || usages[$0]?.isElsewhere != true }
+            let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
+            for layer in gone {
+                if let usage = usages[layer] { try await removed(usage) }
+            }
+        }
+    }
+
+    /// Tells the others of those keys again whose records have stayed.
+    private func announceAgain(_ keys: Set<CacheKey>) async throws {
+        let entries = try keys.flatMap { key in
+            guard let record = try stores.records.record(for: key) else { return [MapEntry]() }
+            return try ([key] + stores.records.aliases(of: key)).map {
+                MapEntry(key: $0, cost: record.cost, lastUsed: record.lastUsed)
+            }
+        }
+        if !entries.isEmpty { await peers.digests.add(entries) }
+    }
+
+    /// Those layers that no build of this node awaits, and no snapshot, transfer or promise needs.
+    private func unneeded(_ layers: [Digest]) async -> [Digest] {
+        let awaited = await coordinator.solver.awaitedHere
+        return layers.filter {
+            !stores.snapshots.isNeeded($0) && !executing.records.isLeased($0) && !awaited.contains($0)
+        }
+    }
+
+    /// Removes layers and the records that need them; returns those that are gone.
+    private static func remove(_ layers: [Digest], from stores: NodeStores) throws -> [Digest] {
+        let keys = Array(Set(try layers.flatMap { try stores.records.keys(using: $0) }))
+        do {
+            try stores.records.delete(keys, layers: layers)
+        } catch {
+            // A full disk takes no change before something is gone. Records whose layers are gone are not found.
+            for layer in layers { try? stores.snapshots.remove(layer) }
+            try stores.records.delete(keys, layers: layers)
+        }
+        var gone: [Digest] = []
+        for layer in layers {
+            do { try stores.snapshots.remove(layer) } catch SnapshotError.layerInUse { continue }
+            gone.append(layer)
+        }
+        return gone
+    }
+}
+
+/// What is known of the layers without looking at the disk, kept right in the background.
+extension Node {
+    /// Between two writes of the times of use: what a crash may lose of them.
+    private static let usesPeriod = Duration.seconds(60)
+    /// Writes between two comparisons with the disk: an hour.
+    private static let writesPerComparison = 60
+    /// Manifests that are read in one go; then builds have a turn.
+    private static let readAtOnce = 16
+    private static let readPause = Duration.milliseconds(20)
+
+    /// Writes times of use and compares with the disk, again and again until the task is cancelled.
+    func keepAccounts() async {
+        var count = 0
+        while !Task.isCancelled {
+            if count % Self.writesPerComparison == 0 {
+                do { try await compareLayers() } catch is CancellationError { return } catch {
+                    logger.warning("layers cannot be counted", metadata: ["error": "\(error)"])
+                }
+            }
+            count += 1
+            do { try await Task.sleep(for: Self.usesPeriod) } catch { return }
+            writeUses()
+        }
+    }
+
+    func writeUses() {
+        do { try root.stores.records.flush() } catch {
+            logger.warning("cannot write times of use", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// Finds out the sizes of layers that nobody has told of, such as those of an earlier version.
+    func compareLayers() async throws {
+        let unsized = try root.stores.snapshots.recount()
+        for start in stride(from: 0, to: unsized.count, by: Self.readAtOnce) {
+            let some = unsized[start..<min(unsized.count, start + Self.readAtOnce)]
+            try root.stores.records.learn(
+                some.compactMap { layer in
+                    guard let created = root.stores.snapshots.created(layer),
+                        let bytes = try? root.stores.snapshots.bytes(of: layer)
+                    else { return nil }
+                    return (layer, LayerFacts(bytes: bytes, created: created))
+                })
+            try await Task.sleep(for: Self.readPause)
+        }
+    }
+}
