@@ -141,7 +141,7 @@ struct AntiEntropy: Sendable {
             [.buckets(local.table.bucketHashes(count: count))], to: local.table.answerAddress(origin), at: now)
     }
 
-    /// Answers with the buckets that differ; never to strangers, and never more than the asker will have use for.
+    /// Answers with the buckets that differ; never to strangers, and never more than the requester will have use for.
     mutating func bucketsReceived(
         _ hashes: [UInt32], from origin: Origin, at now: MonotonicInstant, as local: inout LocalNode
     ) {

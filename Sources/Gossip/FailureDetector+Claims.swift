@@ -32,7 +32,7 @@ extension FailureDetector {
         {
             local.outbox.send([.confirm(Accusation(member, evidence: known.evidence))], to: origin.source)
         } else {
-            prober.start(of: member.id, for: .confirmation, asker: origin.id, at: now, as: &local)
+            prober.start(of: member.id, for: .confirmation, requester: origin.id, at: now, as: &local)
         }
     }
 

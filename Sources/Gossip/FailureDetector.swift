@@ -54,8 +54,8 @@ struct FailureDetector: Sendable {
             return finalLookFailed(probe, entry, at: now, as: &local)
         }
         let accusation = Accusation(entry.member, evidence: probe.evidence)
-        for asker in probe.askers {
-            guard let address = local.table[asker]?.address else { continue }
+        for requester in probe.requesters {
+            guard let address = local.table[requester]?.address else { continue }
             local.outbox.send([.confirm(accusation)], to: address)
         }
         if let verdict = probe.verdict, verdict.incarnation >= entry.member.incarnation,

@@ -208,13 +208,13 @@ extension LocalNode {
 
     /// The table from a random place on, this node first, so that a table too large for one message is covered in turns.
     ///
-    /// `asker` is what this node knew of who asks until it did: a copy learns so that its identity is in use.
-    mutating func wholeState(to asker: Member? = nil, at now: MonotonicInstant) -> [UInt8] {
+    /// `requester` is what this node knew of who asks until it did: a copy learns so that its identity is in use.
+    mutating func wholeState(to requester: Member? = nil, at now: MonotonicInstant) -> [UInt8] {
         let members = table.members.filter { $0.id != id }
         let start = members.isEmpty ? 0 : Int(random.next() >> 33) % members.count
         let entries = ([own] + members[start...] + members[..<start]).map { member in
-            let isReplaced = member.id == asker?.id && asker?.isUp == true
-            let shown = isReplaced ? asker ?? member : member
+            let isReplaced = member.id == requester?.id && requester?.isUp == true
+            let shown = isReplaced ? requester ?? member : member
             return StateMessage.Entry(shown, downSince: shown.isUp ? nil : table[shown.id]?.downSince, at: now)
         }
         return StateMessage(sender: id, bootID: bootID, entries: entries).encoded()

@@ -28,13 +28,13 @@ struct Probe: Hashable, Sendable {
     /// What the connection showed so far.
     var evidence = Suspicion.Evidence.silence
     /// Who is waiting for the outcome.
-    var askers: [PeerID] = []
+    var requesters: [PeerID] = []
     /// Somebody's verdict, which this node would not take without a look of its own.
     var verdict: Claim?
     /// A datagram to the subject could not be sent: the next stage begins without waiting.
     var isHurried = false
 
-    static let askersMax = 8
+    static let requestersMax = 8
 
     /// When the next stage begins, or the probe has failed.
     func nextAt(period: Duration) -> MonotonicInstant {

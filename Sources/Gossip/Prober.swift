@@ -52,22 +52,22 @@ struct Prober: Sendable {
         local.sendPing(to: entry, number: local.nextNumber())
     }
 
-    /// Probes a member that is up; `asker` joins a probe that is under way already, unless it is a scheduled one.
+    /// Probes a member that is up; `requester` joins a probe that is under way already, unless it is a scheduled one.
     mutating func start(
-        of id: PeerID, for purpose: Probe.Purpose, asker: PeerID? = nil, at now: MonotonicInstant,
+        of id: PeerID, for purpose: Probe.Purpose, requester: PeerID? = nil, at now: MonotonicInstant,
         as local: inout LocalNode
     ) {
         precondition(id != local.id, "\(id) probes itself")
         guard let entry = local.table[id], entry.member.isUp else { return }
         if purpose != .scheduled, let index = probes.firstIndex(where: { $0.subject == id && $0.purpose != .scheduled })
         {
-            if let asker, probes[index].askers.count < Probe.askersMax { probes[index].askers.append(asker) }
+            if let requester, probes[index].requesters.count < Probe.requestersMax { probes[index].requesters.append(requester) }
             return
         }
         var probe = Probe(
             number: local.nextNumber(), subject: id, bootID: entry.member.bootID, purpose: purpose, startedAt: now,
             multiplier: purpose == .scheduled ? health.multiplier : 1)
-        if let asker { probe.askers.append(asker) }
+        if let requester { probe.requesters.append(requester) }
         local.outbox.counters.probes += 1
         probes.append(probe)
         local.sendPing(to: entry, number: probe.number)
@@ -172,7 +172,7 @@ struct Prober: Sendable {
 
     // MARK: Answers
 
-    /// Whether this answers a probe that is under way and was sent to this boot; its askers hear of it.
+    /// Whether this answers a probe that is under way and was sent to this boot; its requesters hear of it.
     mutating func answered(
         _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, as local: inout LocalNode
     ) -> Bool {
@@ -180,8 +180,8 @@ struct Prober: Sendable {
         let probe = probes.remove(at: index)
         guard probe.bootID == bootID else { return false }
         health.probeSucceeded()
-        for asker in probe.askers {
-            guard let address = local.table[asker]?.address else { continue }
+        for requester in probe.requesters {
+            guard let address = local.table[requester]?.address else { continue }
             local.outbox.send([.clear(subject: id, bootID: bootID, incarnation: incarnation)], to: address)
         }
         return true
@@ -257,36 +257,36 @@ struct Prober: Sendable {
 
     // MARK: For others
 
-    /// Pings `subject` for the member at `asker`, or says at once that it does not.
+    /// Pings `subject` for the member at `requester`, or says at once that it does not.
     mutating func relay(
-        _ number: UInt32, subject: PeerID, for asker: PeerAddress, at now: MonotonicInstant, as local: inout LocalNode
+        _ number: UInt32, subject: PeerID, for requester: PeerAddress, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         guard subject != local.id, !relayed.isFull, let entry = local.table[subject] else {
             if relayed.isFull { local.outbox.counters.dropped.relays += 1 }
-            local.outbox.send([.nack(number: number)], to: asker)
+            local.outbox.send([.nack(number: number)], to: requester)
             return
         }
         let own = local.nextNumber()
         relayed.begin(
             RelayedProbe(
-                number: own, subject: subject, askedNumber: number, asker: asker,
+                number: own, subject: subject, askedNumber: number, requester: requester,
                 deadline: now + local.configuration.period * ProbeTiming.relayPatience))
         local.outbox.send([.ping(local.pulse(own))], to: entry.address)
     }
 
-    /// Tells the asker if this answers a probe for another.
+    /// Tells the requester if this answers a probe for another.
     mutating func relayAnswered(
         _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, as local: inout LocalNode
     ) {
         guard let done = relayed.answered(number, by: id) else { return }
         local.outbox.send(
-            [.vouch(number: done.askedNumber, bootID: bootID, incarnation: incarnation)], to: done.asker)
+            [.vouch(number: done.askedNumber, bootID: bootID, incarnation: incarnation)], to: done.requester)
     }
 
-    /// Tells the askers of the probes that nobody answered in time.
+    /// Tells the requesters of the probes that nobody answered in time.
     mutating func expireRelayed(at now: MonotonicInstant, as local: inout LocalNode) {
         for probe in relayed.expired(at: now) {
-            local.outbox.send([.nack(number: probe.askedNumber)], to: probe.asker)
+            local.outbox.send([.nack(number: probe.askedNumber)], to: probe.requester)
         }
     }
 }

@@ -5,9 +5,9 @@ struct RelayedProbe: Hashable, Sendable {
     /// Of this node's own ping.
     let number: UInt32
     let subject: PeerID
-    /// Of the asker's probe.
+    /// Of the requester's probe.
     let askedNumber: UInt32
-    let asker: PeerAddress
+    let requester: PeerAddress
     let deadline: MonotonicInstant
 }
 

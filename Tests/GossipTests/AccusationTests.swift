@@ -102,7 +102,7 @@ struct AccusationTests {
         _ = bench.receive([.accuse(Self.accuse(2))], from: 3)
         _ = bench.receive([.accuse(Self.accuse(2))], from: 4)
         let look = try #require(looks(bench).first)
-        #expect(look.askers.count == 2 && looks(bench).count == 1)
+        #expect(look.requesters.count == 2 && looks(bench).count == 1)
         let began = bench.now
         if let outcome { _ = bench.handle(.connectFinished(token: UInt64(look.number), outcome)) }
         var confirmed: [PeerAddress: [Accusation]] = [:]

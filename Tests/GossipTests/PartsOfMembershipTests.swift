@@ -30,7 +30,7 @@ struct PartsOfMembershipTests {
     @Test func `a probe for another ends with the answer of its subject or after its time, once`() {
         var relayed = RelayedProbes()
         let probe = RelayedProbe(
-            number: 5, subject: Self.two, askedNumber: 7, asker: Bench.address(3), deadline: Self.after(0.15))
+            number: 5, subject: Self.two, askedNumber: 7, requester: Bench.address(3), deadline: Self.after(0.15))
         relayed.begin(probe)
         let other = relayed.answered(5, by: PeerID(rawValue: 3))
         let early = relayed.expired(at: Self.after(0.149))

@@ -133,7 +133,7 @@ struct VerdictTests {
         }
     }
 
-    @Test func `what a table has goes to where the asker is advertised, in datagrams that keep the limit`() throws {
+    @Test func `what a table has goes to where the requester is advertised, in datagrams that keep the limit`() throws {
         var configuration = GossipConfiguration()
         configuration.packetLimit = GossipConfiguration.packetLimitMin
         var bench = try Bench()

@@ -313,7 +313,7 @@ package struct CacheMapDigest: Sendable {
         render(high, hashes[middle...], version: version, into: &pages)
     }
 
-    /// What brings the asker up to date, in order; each part fits one message of a stream.
+    /// What brings the requester up to date, in order; each part fits one message of a stream.
     ///
     /// Flush before.
     package mutating func answer(_ request: DigestRequest, at now: MonotonicInstant) -> [DigestPages] {

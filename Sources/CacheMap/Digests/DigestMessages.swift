@@ -1,8 +1,8 @@
 package import ClusterModel
 
-/// "Send me your digest": what the asker has of it.
+/// "Send me your digest": what the requester has of it.
 package struct DigestRequest: Hashable, Sendable {
-    /// 0 when the asker has nothing; owners' epochs begin at 1.
+    /// 0 when the requester has nothing; owners' epochs begin at 1.
     package let epoch: UInt32
     package let sequence: UInt32
 
@@ -14,13 +14,13 @@ package struct DigestRequest: Hashable, Sendable {
     package static let everything = DigestRequest(epoch: 0, sequence: 0)
 }
 
-/// A part of the answer to a `DigestRequest`: deltas that follow the asker's sequence, or pages.
+/// A part of the answer to a `DigestRequest`: deltas that follow the requester's sequence, or pages.
 package struct DigestPages: Hashable, Sendable {
-    /// The owner's position that the asker has after the last part.
+    /// The owner's position that the requester has after the last part.
     package let position: MapPosition
     /// What the pages promise.
     package let rate: FalseHitRate
-    /// The pages replace everything that the asker has; otherwise only what they overlap.
+    /// The pages replace everything that the requester has; otherwise only what they overlap.
     package let isWhole: Bool
     package let isFirst: Bool
     package let isLast: Bool

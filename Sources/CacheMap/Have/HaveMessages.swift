@@ -3,7 +3,7 @@ internal import OCI
 
 /// "Do you really hold these?": exact cache keys, before anyone relies on a digest's hit.
 package struct HoldingQuery: Hashable, Sendable {
-    /// Chosen by the asker; the answer repeats it.
+    /// Chosen by the requester; the answer repeats it.
     package var number: UInt32
     package var keys: [CacheKey]
 

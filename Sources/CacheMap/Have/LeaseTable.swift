@@ -5,7 +5,7 @@ package import OCI
 ///
 /// Each lease has an owner, such as a build, which can release it early. Leases of the empty owner only expire.
 package struct LeaseTable: Sendable {
-    /// A confirmed key is kept this long, so that the asker can fetch it.
+    /// A confirmed key is kept this long, so that the requester can fetch it.
     package static let lifetime: Duration = .seconds(30)
     /// Layers under lease; beyond it no lease is given.
     package static let layersMax = 262_144

@@ -200,7 +200,7 @@ struct PeerServer: Sendable {
             response.digest = Data(
                 try await executing.integrity.checking { try contents.digest(chain, selections) }.bytes)
         } catch let error where error is SnapshotError || error is DamagedData {
-            // This node lacks the tree: the asker goes on to another holder.
+            // This node lacks the tree: the requester goes on to another holder.
             throw error
         } catch {
             response.error = "\(error)"

@@ -69,7 +69,7 @@ final class EvidenceProbe {
     /// Starts; what comes of it is there before `wait` is over.
     func dial(_ address: PeerAddress, within wait: Duration, in links: isolated PeerLinks) throws {
         let number = number
-        // The word has to be there before the asker's patience ends, not with it: timers and hops take a while.
+        // The word has to be there before the requester's patience ends, not with it: timers and hops take a while.
         try timer?.start(after: wait * 3 / 4)
         try connection?.connect(to: SocketAddress(address)) { [weak links] error in
             links?.assumeIsolated { $0.evidences[number]?.connected(error, in: $0) }

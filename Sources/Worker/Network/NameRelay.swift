@@ -36,13 +36,13 @@ final class NameRelay: Sendable {
     /// The questions under way; lives on the relay's thread.
     private struct Exchange {
         /// Who asks: by a datagram from an address, or by a connection.
-        private enum Asker {
+        private enum Requester {
             case address(sockaddr_in)
             case connection(FileDescriptor)
         }
 
         private struct Question {
-            var asker: Asker
+            var requester: Requester
             var server: FileDescriptor
             var end: ContinuousClock.Instant
         }
@@ -70,7 +70,7 @@ final class NameRelay: Sendable {
                 var sources = [signal.descriptor, datagrams.number, connections.number]
                 for question in questions {
                     sources.append(question.server.number)
-                    if case .connection(let socket) = question.asker { sources.append(socket.number) }
+                    if case .connection(let socket) = question.requester { sources.append(socket.number) }
                 }
                 var requests = sources.map { pollfd(fd: $0, events: Int16(POLLIN), revents: 0) }
                 if poll(&requests, nfds_t(requests.count), questions.isEmpty ? -1 : 1_000) < 0 { continue }
@@ -86,19 +86,19 @@ final class NameRelay: Sendable {
 
         /// Passes on what has come for a question; false when it is over.
         private mutating func isOpen(_ question: Question, _ ready: Set<Int32>) -> Bool {
-            switch question.asker {
-            case .address(var asker):
+            switch question.requester {
+            case .address(var requester):
                 guard ready.contains(question.server.number) else { return true }
                 let count = recv(question.server.number, &buffer, buffer.count, 0)
                 guard count > 0 else { return false }
-                _ = withUnsafePointer(to: &asker) { pointer in
+                _ = withUnsafePointer(to: &requester) { pointer in
                     pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
                         sendto(datagrams.number, buffer, count, 0, $0, socklen_t(MemoryLayout<sockaddr_in>.size))
                     }
                 }
                 return false
-            case .connection(let asker):
-                for (from, to) in [(asker, question.server), (question.server, asker)]
+            case .connection(let requester):
+                for (from, to) in [(requester, question.server), (question.server, requester)]
                 where ready.contains(from.number) {
                     let count = recv(from.number, &buffer, buffer.count, 0)
                     guard count > 0, send(to.number, buffer, count, Int32(MSG_NOSIGNAL)) == count else {
@@ -110,9 +110,9 @@ final class NameRelay: Sendable {
         }
 
         private mutating func takeDatagram(_ now: ContinuousClock.Instant) {
-            var asker = sockaddr_in()
+            var requester = sockaddr_in()
             var length = socklen_t(MemoryLayout<sockaddr_in>.size)
-            let count = withUnsafeMutablePointer(to: &asker) { pointer in
+            let count = withUnsafeMutablePointer(to: &requester) { pointer in
                 pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
                     recvfrom(datagrams.number, &buffer, buffer.count, 0, $0, &length)
                 }
@@ -120,17 +120,17 @@ final class NameRelay: Sendable {
             guard count > 0, let server = try? NetworkSocket.open(server, port, SOCK_DGRAM, .connect),
                 send(server.number, buffer, count, 0) == count
             else { return }
-            questions.append(Question(asker: .address(asker), server: server, end: now + Self.patience))
+            questions.append(Question(requester: .address(requester), server: server, end: now + Self.patience))
         }
 
         private mutating func takeConnection(_ now: ContinuousClock.Instant) {
             let number = accept(connections.number, nil, nil)
             guard number >= 0 else { return }
-            let asker = FileDescriptor(number)
+            let requester = FileDescriptor(number)
             _ = fcntl(number, F_SETFD, FD_CLOEXEC)
             _ = fcntl(number, F_SETFL, O_NONBLOCK)
             guard let server = try? NetworkSocket.open(server, port, SOCK_STREAM, .connect) else { return }
-            questions.append(Question(asker: .connection(asker), server: server, end: now + Self.patience))
+            questions.append(Question(requester: .connection(requester), server: server, end: now + Self.patience))
         }
     }
 }

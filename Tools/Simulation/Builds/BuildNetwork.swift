@@ -75,24 +75,24 @@ final class BuildNetwork {
     ///
     /// A node that answers nil declines at once.
     func ask<Answer>(
-        _ peers: [PeerID], for asker: SimulatedNode, within limit: Duration,
+        _ peers: [PeerID], for requester: SimulatedNode, within limit: Duration,
         _ answer: @escaping (SimulatedNode) -> Answer?, then: @escaping ([Answer]) -> Void
     ) {
         let world = world
         let slowest = world.hasSlowLinks ? peers.max { world[$0].slowness < world[$1].slowness } : peers.first
-        let delay = delay(asker, slowest.map { world[$0] } ?? asker).nanoseconds
-        world.after(nanoseconds: delay, at: asker.number) {
+        let delay = delay(requester, slowest.map { world[$0] } ?? requester).nanoseconds
+        world.after(nanoseconds: delay, at: requester.number) {
             var (answers, wait) = ([Answer](), delay)
             answers.reserveCapacity(peers.count)
             for peer in peers {
                 let node = world[peer]
-                if !asker.reaches(node) {
+                if !requester.reaches(node) {
                     wait = limit.nanoseconds - delay
                 } else if let given = answer(node) {
                     answers.append(given)
                 }
             }
-            world.after(nanoseconds: wait, at: asker.number) { [answers] in then(answers) }
+            world.after(nanoseconds: wait, at: requester.number) { [answers] in then(answers) }
         }
     }
 }

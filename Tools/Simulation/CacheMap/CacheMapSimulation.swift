@@ -7,9 +7,9 @@ internal import OCI
 package struct CacheMapSimulation: Sendable {
     private enum Happening: Sendable {
         case wake(node: Int, number: UInt64)
-        case request(asker: Int, MapExchange.FetchID, to: Int, [UInt8])
-        case part(asker: Int, MapExchange.FetchID, [UInt8])
-        case ended(asker: Int, MapExchange.FetchID)
+        case request(requester: Int, MapExchange.FetchID, to: Int, [UInt8])
+        case part(requester: Int, MapExchange.FetchID, [UInt8])
+        case ended(requester: Int, MapExchange.FetchID)
     }
 
     /// A key whose spread is watched.
@@ -230,11 +230,11 @@ package struct CacheMapSimulation: Sendable {
         case .wake(let node, let number):
             guard wakes[node] == number else { return }
             handle(.timer, by: node)
-        case .request(let asker, let id, let target, let bytes): serve(asker, id, target, bytes)
-        case .part(let asker, let id, let bytes):
-            handle(.fetched(id, bytes), by: asker)
-            look(asker)
-        case .ended(let asker, let id): handle(.fetchEnded(id), by: asker)
+        case .request(let requester, let id, let target, let bytes): serve(requester, id, target, bytes)
+        case .part(let requester, let id, let bytes):
+            handle(.fetched(id, bytes), by: requester)
+            look(requester)
+        case .ended(let requester, let id): handle(.fetchEnded(id), by: requester)
         }
     }
 
@@ -254,16 +254,16 @@ package struct CacheMapSimulation: Sendable {
         case .fetch(let id, let peer, let bytes):
             streamBytes += bytes.count
             guard let target = exchanges.indices.first(where: { ClusterSimulation.id(of: $0) == peer }) else { return }
-            heap.plan(.request(asker: node, id, to: target, bytes), at: cluster.now + cluster.network.streamDelay())
+            heap.plan(.request(requester: node, id, to: target, bytes), at: cluster.now + cluster.network.streamDelay())
         case .notice(let notice): notices.append(notice)
         case .abandon, .answer, .save, .asked, .answered: break
         }
     }
 
-    private mutating func serve(_ asker: Int, _ id: MapExchange.FetchID, _ target: Int, _ bytes: [UInt8]) {
-        guard cluster.nodes[target].isRunning, cluster.network.connects(asker, to: target),
-            cluster.network.connects(target, to: asker)
-        else { return heap.plan(.ended(asker: asker, id), at: cluster.now + Self.connectTimeout) }
+    private mutating func serve(_ requester: Int, _ id: MapExchange.FetchID, _ target: Int, _ bytes: [UInt8]) {
+        guard cluster.nodes[target].isRunning, cluster.network.connects(requester, to: target),
+            cluster.network.connects(target, to: requester)
+        else { return heap.plan(.ended(requester: requester, id), at: cluster.now + Self.connectTimeout) }
         var at = cluster.now + cluster.network.streamDelay()
         for effect in exchanges[target].handle(.requested(token: 0, bytes), at: cluster.now) {
             guard case .answer(_, let parts) = effect else {
@@ -273,10 +273,10 @@ package struct CacheMapSimulation: Sendable {
             for part in parts ?? [] {
                 streamBytes += part.count
                 at = at + .nanoseconds(Int64(Double(part.count) / Self.streamBytesPerSecond * 1e9))
-                heap.plan(.part(asker: asker, id, part), at: at)
+                heap.plan(.part(requester: requester, id, part), at: at)
             }
         }
-        heap.plan(.ended(asker: asker, id), at: at)
+        heap.plan(.ended(requester: requester, id), at: at)
     }
 
     /// Notes which watched keys `node` has learnt of.

@@ -29,8 +29,8 @@ extension ClusterSimulation {
         case .wake(let node, let number, let process):
             guard nodes[node].process == process, nodes[node].wakes == number else { return }
             handle(.timer, by: node)
-        case .request(let asker, let id, let target, let bytes, let process):
-            request(asker: asker, id: id, target: target, bytes: bytes, process: process)
+        case .request(let requester, let id, let target, let bytes, let process):
+            request(requester: requester, id: id, target: target, bytes: bytes, process: process)
         case .resume(let node): resume(node)
         case .sealed(let event, let key, let sender, let node, let process):
             guard nodes[node].process == process, !nodes[node].isFrozen, opens(key, at: node, from: sender) else {
@@ -89,7 +89,7 @@ extension ClusterSimulation {
                 at: max(now, nodes[index].clock.instant(showing: instant)))
         case .exchange(let id, let address, _, let bytes):
             heap.plan(
-                .request(asker: index, id, to: node(at: address), bytes, process: nodes[index].process),
+                .request(requester: index, id, to: node(at: address), bytes, process: nodes[index].process),
                 at: now + network.streamDelay())
         case .lookUpSeeds: handle(.seedsResolved(nodes[index].seeds), by: index)
         case .connect(let token, let address, _, let limit):
@@ -172,16 +172,16 @@ extension ClusterSimulation {
     }
 
     /// A kernel answers for a stopped process; a stopped process says nothing.
-    mutating func connect(_ token: UInt64, from asker: Int, to target: Int?, within limit: Duration) {
+    mutating func connect(_ token: UInt64, from requester: Int, to target: Int?, within limit: Duration) {
         let delay = network.connectDelay()
-        nodes[asker].wireBytes += Self.connectionBytes / 2
+        nodes[requester].wireBytes += Self.connectionBytes / 2
         var outcome = Membership.ConnectOutcome.silent
-        if let target, network.connects(asker, to: target), network.connects(target, to: asker), delay <= limit,
+        if let target, network.connects(requester, to: target), network.connects(target, to: requester), delay <= limit,
             !nodes[target].isHostDown, !nodes[target].isFrozen
         {
             if !nodes[target].isRunning {
                 outcome = .refused
-            } else if nodes[target].pausedUntil != nil || !shakeHands(asker, target) {
+            } else if nodes[target].pausedUntil != nil || !shakeHands(requester, target) {
                 outcome = .accepted
             } else {
                 outcome = .answered(bootID: nodes[target].boots)
@@ -190,7 +190,7 @@ extension ClusterSimulation {
         // The shell waits for the process's answer as long as it may.
         let isAtOnce = outcome != .silent && outcome != .accepted
         heap.plan(
-            .event(.connectFinished(token: token, outcome), node: asker, process: nodes[asker].process),
+            .event(.connectFinished(token: token, outcome), node: requester, process: nodes[requester].process),
             at: now + (isAtOnce ? delay : limit * 0.95))
     }
 
@@ -199,30 +199,30 @@ extension ClusterSimulation {
         return nodes.indices.contains(index) ? index : nil
     }
 
-    mutating func request(asker: Int, id: Membership.ExchangeID, target: Int?, bytes: [UInt8], process: UInt64) {
-        guard let target, nodes[target].isRunning, network.connects(asker, to: target),
-            network.connects(target, to: asker)
+    mutating func request(requester: Int, id: Membership.ExchangeID, target: Int?, bytes: [UInt8], process: UInt64) {
+        guard let target, nodes[target].isRunning, network.connects(requester, to: target),
+            network.connects(target, to: requester)
         else {
-            let isRefused = target.map { network.connects(asker, to: $0) && !nodes[$0].isHostDown } ?? false
+            let isRefused = target.map { network.connects(requester, to: $0) && !nodes[$0].isHostDown } ?? false
             let delay = isRefused ? network.delay() : Self.connectTimeout
-            return heap.plan(.event(.exchangeFailed(id), node: asker, process: process), at: now + delay)
+            return heap.plan(.event(.exchangeFailed(id), node: requester, process: process), at: now + delay)
         }
-        nodes[asker].wireBytes += bytes.count + Self.connectionBytes
-        guard shakeHands(asker, target) else {
-            return heap.plan(.event(.exchangeFailed(id), node: asker, process: process), at: now + network.delay())
+        nodes[requester].wireBytes += bytes.count + Self.connectionBytes
+        guard shakeHands(requester, target) else {
+            return heap.plan(.event(.exchangeFailed(id), node: requester, process: process), at: now + network.delay())
         }
         tokens += 1
-        pending[tokens] = (asker, id, process)
+        pending[tokens] = (requester, id, process)
         handle(.exchangeRequested(token: tokens, bytes), by: target)
     }
 
     mutating func answer(_ token: UInt64, _ bytes: [UInt8]?, by index: Int) {
-        guard let (asker, id, process) = pending.removeValue(forKey: token) else { return }
+        guard let (requester, id, process) = pending.removeValue(forKey: token) else { return }
         nodes[index].wireBytes += bytes?.count ?? 0
         let event: Membership.Event =
-            if let bytes, network.connects(index, to: asker) { .exchangeAnswered(id, bytes) } else {
+            if let bytes, network.connects(index, to: requester) { .exchangeAnswered(id, bytes) } else {
                 .exchangeFailed(id)
             }
-        heap.plan(.event(event, node: asker, process: process), at: now + network.streamDelay())
+        heap.plan(.event(event, node: requester, process: process), at: now + network.streamDelay())
     }
 }

@@ -88,7 +88,7 @@ package struct ClusterSimulation: Sendable {
     enum Happening: Sendable {
         case event(Membership.Event, node: Int, process: UInt64)
         case wake(node: Int, number: UInt64, process: UInt64)
-        case request(asker: Int, Membership.ExchangeID, to: Int?, [UInt8], process: UInt64)
+        case request(requester: Int, Membership.ExchangeID, to: Int?, [UInt8], process: UInt64)
         case resume(node: Int)
         /// A datagram sealed with `key`.
         case sealed(Membership.Event, key: KeyFingerprint, from: Int, node: Int, process: UInt64)
@@ -120,7 +120,7 @@ package struct ClusterSimulation: Sendable {
     var random: SplitMix64
     var trace = TraceHash()
     /// Who waits for the answer of an exchange, by token; taken out when answered.
-    var pending: [UInt64: (asker: Int, id: Membership.ExchangeID, process: UInt64)] = [:]
+    var pending: [UInt64: (requester: Int, id: Membership.ExchangeID, process: UInt64)] = [:]
     var tokens: UInt64 = 0
     /// With these, nodes have keys and can rotate them; set before the first starts.
     package var keySettings: KeyRotation<SimulatedKey>.Settings? {

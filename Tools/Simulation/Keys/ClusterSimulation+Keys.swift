@@ -8,7 +8,7 @@ extension ClusterSimulation {
     enum KeyHappening: Sendable {
         case event(KeyRotation<SimulatedKey>.Event)
         case wake(number: UInt64)
-        case request(asker: Int, number: UInt64, of: PeerID, KeyRing<SimulatedKey>, process: UInt64)
+        case request(requester: Int, number: UInt64, of: PeerID, KeyRing<SimulatedKey>, process: UInt64)
     }
 
     /// Unix time of a simulation's start.
@@ -54,8 +54,8 @@ extension ClusterSimulation {
         case .wake(let number):
             guard nodes[index].keys?.wakes == number else { return }
             handleKeys(.timer(keyPeers(of: index)), by: index)
-        case .request(let asker, let number, let expected, let ring, let process):
-            serveKeys(asker, number, expected, ring, process, at: index)
+        case .request(let requester, let number, let expected, let ring, let process):
+            serveKeys(requester, number, expected, ring, process, at: index)
         }
     }
 
@@ -99,9 +99,9 @@ extension ClusterSimulation {
             let delay = network.connectDelay()
             heap.plan(
                 .keys(
-                    .request(asker: index, number: number, of: peer, ring, process: nodes[index].process), node: target,
+                    .request(requester: index, number: number, of: peer, ring, process: nodes[index].process), node: target,
                     process: nodes[target].process), at: now + delay)
-            // An asker whose request meets no process any more does not wait for ever.
+            // A requester whose request meets no process any more does not wait for ever.
             planKeys(
                 .event(.exchangeFailed(number: number, wasReached: false)), of: index, at: now + Self.keyExchangeLimit)
         case .answer(let token, let ring): keyAnswers[token] = ring
@@ -119,20 +119,20 @@ extension ClusterSimulation {
     }
 
     private mutating func serveKeys(
-        _ asker: Int, _ number: UInt64, _ expected: PeerID, _ ring: KeyRing<SimulatedKey>, _ process: UInt64,
+        _ requester: Int, _ number: UInt64, _ expected: PeerID, _ ring: KeyRing<SimulatedKey>, _ process: UInt64,
         at index: Int
     ) {
-        guard nodes[asker].process == process, nodes[index].isRunning else { return }
+        guard nodes[requester].process == process, nodes[index].isRunning else { return }
         let delay = network.delay()
         var answer = KeyRotation<SimulatedKey>.Event.exchangeFailed(number: number, wasReached: true)
-        if shakeHands(asker, index), Self.id(of: nodes[index].identity) == expected {
+        if shakeHands(requester, index), Self.id(of: nodes[index].identity) == expected {
             tokens += 1
             handleKeys(.exchangeRequested(token: tokens, ring), by: index)
-            if let theirs = keyAnswers.removeValue(forKey: tokens), network.connects(index, to: asker) {
+            if let theirs = keyAnswers.removeValue(forKey: tokens), network.connects(index, to: requester) {
                 answer = .exchangeAnswered(number: number, theirs)
             }
         }
-        planKeys(.event(answer), of: asker, at: now + delay)
+        planKeys(.event(answer), of: requester, at: now + delay)
     }
 
     /// A stream that says nothing is given up after this long.

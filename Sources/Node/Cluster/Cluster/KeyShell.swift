@@ -136,8 +136,8 @@ package actor KeyShell {
                 guard keep(ring, cause) else { return handle(.notKept) }
             case .agreed(let address): Task { await links.keysAgreed(at: address) }
             case .finish(let token, let error):
-                guard let asker = waiting.removeValue(forKey: token) else { break }
-                if let error { asker.resume(throwing: error) } else { asker.resume() }
+                guard let requester = waiting.removeValue(forKey: token) else { break }
+                if let error { requester.resume(throwing: error) } else { requester.resume() }
             case .wake(let instant):
                 if instant < wakeAt { sleep?.cancel() }
                 wakeAt = instant
@@ -242,8 +242,8 @@ package actor KeyShell {
         guard !isOver else { throw CancellationError() }
         tokens += 1
         let token = tokens
-        try await withCheckedThrowingContinuation { asker in
-            waiting[token] = asker
+        try await withCheckedThrowingContinuation { requester in
+            waiting[token] = requester
             handle(.ordered(token: token, order))
         }
         // The links seal with it when the operator is told so.

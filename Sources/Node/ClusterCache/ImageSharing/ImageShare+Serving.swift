@@ -41,12 +41,12 @@ extension ImageShare {
         let (flight, isMine) = try begin(blob, plan)
         guard isMine else { return try await serve(ask, stream) }
         let reference = try Reference(parsing: "\(ask.repository)@\(blob.digest)")
-        let credentials = AskersCredentials(stream: stream)
+        let credentials = RequesterCredentials(stream: stream)
         let source = SharedSource(
             reference: reference,
             provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
             credentials: credentials)
-        // The pull goes on when this asker goes away: others may follow it.
+        // The pull goes on when this requester goes away: others may follow it.
         async let led: Void = lead(flight, blob, plan, source)
         async let followed: Void = follow(flight, blob.digest, from: offset, stream)
         let failure: (any Error)?
@@ -131,7 +131,7 @@ extension ImageShare {
 }
 
 /// The logins of the build that a peer asks for, asked of that peer when the registry wants one.
-private struct AskersCredentials: CredentialSource {
+private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 
     func login(forHost host: String) async throws -> RegistryCredentials? {

@@ -10,7 +10,7 @@ enum ShareMessage: Equatable {
     case ask(Ask)
     /// The answerer does not have it and does not get it: why.
     case refused(String)
-    /// The answerer needs the asker's login for a registry host.
+    /// The answerer needs the requester's login for a registry host.
     case wantLogin(host: String)
     /// nil is anonymous.
     case login(Login?)

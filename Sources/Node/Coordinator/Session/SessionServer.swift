@@ -7,7 +7,7 @@ internal import SwiftProtobuf
 
 /// Answers what steps on other nodes ask of the clients of this node's builds.
 package struct SessionServer: Sendable {
-    /// The clients that are behind an asker at this home node: a vertex that it gave away, or a build; nil when they have
+    /// The clients that are behind a requester at this home node: a vertex that it gave away, or a build; nil when they have
     /// gone.
     let session: @Sendable (Requester) async -> (any StepSession)?
     /// Whether members hear secrets and logins and talk to agents: only those that have proved a cluster key.

@@ -22,7 +22,7 @@ package struct ExecutionService: Sendable {
 
     package let executor: Executor
     let dialer: any PeerDialer
-    /// The clients of this node's own builds that are behind an asker; nil when they have gone.
+    /// The clients of this node's own builds that are behind a requester; nil when they have gone.
     let clients: @Sendable (Requester) async -> (any StepSession)?
 
     package init(

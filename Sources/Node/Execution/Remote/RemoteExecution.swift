@@ -150,10 +150,10 @@ package final class RequesterConnection: Sendable {
 
     package var isLost: Bool { lost.load(ordering: .acquiring) }
 
-    /// Begins with an asker that is there.
+    /// Begins with a requester that is there.
     package init() {}
 
-    /// The asker is about to leave, and its build may come back by another node.
+    /// The requester is about to leave, and its build may come back by another node.
     package func lose() { lost.store(true, ordering: .releasing) }
 
     /// Does something on the peer's stream, and notes when the loss of the link ends it.
