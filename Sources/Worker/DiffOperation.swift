@@ -12,7 +12,7 @@ package enum DiffOperation {
     ) async throws -> LayerChain {
         let lower = try chain(op.lower.input, inputs)
         let upper = try chain(op.upper.input, inputs)
-        return try await BlockingThread.run { try DerivedTrees(in: snapshots).diff(lower: lower, upper: upper) }
+        return try await BlockingThread.run { try DerivedSnapshots(in: snapshots).diff(lower: lower, upper: upper) }
     }
 
     private static func chain(_ index: Int64, _ inputs: [LayerChain]) throws(OperationError) -> LayerChain {

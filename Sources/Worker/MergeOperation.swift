@@ -14,6 +14,6 @@ package enum MergeOperation {
             }
             return inputs[Int(input.input)]
         }
-        return try await BlockingThread.run { try DerivedTrees(in: snapshots).merge(chains) }
+        return try await BlockingThread.run { try DerivedSnapshots(in: snapshots).merge(chains) }
     }
 }

@@ -42,7 +42,7 @@ private final class Directory {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
         let wrong = Digest.of([1])
-        #expect(throws: ContentStoreError.wrongContent(expected: wrong, actual: Digest.of([2]))) {
+        #expect(throws: ContentStoreError.digestMismatch(expected: wrong, actual: Digest.of([2]))) {
             try store.put([2], expected: wrong)
         }
         #expect(try store.list().isEmpty)

@@ -48,10 +48,10 @@ import Testing
     @Test func `is not given to a build that names it in another repository`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
-        let blobs = try await Pushed.push(to: registry, AnonymousAccess())
+        let blobs = try await Pushed.push(to: registry, AnonymousCredentials())
         try await TestCluster.with(2) { cluster in
             let name = registry.host + "/team/base"
-            let digest = try await Self.digest(of: name + ":1", AnonymousAccess(), at: cluster.nodes[0])
+            let digest = try await Self.digest(of: name + ":1", AnonymousCredentials(), at: cluster.nodes[0])
             try await Self.pull("\(name)@\(digest)", at: cluster.nodes[0])
             for node in cluster.nodes {
                 let error = await #expect(throws: BuildError.self) {

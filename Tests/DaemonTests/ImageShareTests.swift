@@ -18,22 +18,22 @@ import Testing
     @Test func `is read once from its registry, and without the registry from each other`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
-        let blobs = try await Self.push(to: registry, AnonymousAccess())
+        let blobs = try await Self.push(to: registry, AnonymousCredentials())
         let reference = try Reference(parsing: registry.host + "/team/base:1")
         try await TestCluster.with(6) { cluster in
-            let trees = try await Self.fetch(reference, at: cluster.nodes[..<5], AnonymousAccess())
+            let trees = try await Self.fetch(reference, at: cluster.nodes[..<5], AnonymousCredentials())
             #expect(Set(trees.map { $0.layers.map(\.id) }).count == 1 && trees[0].layers.count == Self.layers)
             try await Self.expectOnce(blobs, at: registry)
             registry.halt()
-            let late = try await Self.fetch(reference, at: cluster.nodes[5...], AnonymousAccess())
+            let late = try await Self.fetch(reference, at: cluster.nodes[5...], AnonymousCredentials())
             #expect(late[0].layers.map(\.id) == trees[0].layers.map(\.id))
             let resolved = try await cluster.nodes[5].parts.metadata.images.resolve(
-                reference, platform: .host, credentials: AnonymousAccess())
+                reference, platform: .host, credentials: AnonymousCredentials())
             #expect(resolved.warning?.contains("cannot reach") == true)
             #expect(resolved.warning?.contains("resolved it 0 min ago") == true)
             await #expect(throws: (any Error).self) {
                 _ = try await cluster.nodes[5].parts.metadata.images.resolve(
-                    reference, platform: .host, mode: .pull, credentials: AnonymousAccess())
+                    reference, platform: .host, mode: .pull, credentials: AnonymousCredentials())
             }
         }
     }
@@ -49,7 +49,7 @@ import Testing
         let key = try ClusterKey.generate()
         try await TestCluster.with(4, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             await #expect(throws: (any Error).self) {
-                _ = try await Self.fetch(reference, at: cluster.nodes[..<1], AnonymousAccess())
+                _ = try await Self.fetch(reference, at: cluster.nodes[..<1], AnonymousCredentials())
             }
             _ = try await Self.fetch(reference, at: cluster.nodes[...], ann)
             try await Self.expectOnce(blobs, at: registry)
@@ -59,13 +59,13 @@ import Testing
     @Test func `still comes when a node has just died`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
-        let blobs = try await Self.push(to: registry, AnonymousAccess())
+        let blobs = try await Self.push(to: registry, AnonymousCredentials())
         let reference = try Reference(parsing: registry.host + "/team/base:1")
         try await TestCluster.with(4) { cluster in
             // The others do not know yet; it owns some of the blobs, as a rule.
             await cluster.nodes[3].stop(leaving: false)
             let start = ContinuousClock.now
-            _ = try await Self.fetch(reference, at: cluster.nodes[..<3], AnonymousAccess())
+            _ = try await Self.fetch(reference, at: cluster.nodes[..<3], AnonymousCredentials())
             #expect(ContinuousClock.now - start < ImageShare.ownerLimit)
             try await Self.expectOnce(blobs, at: registry)
         }
@@ -74,13 +74,13 @@ import Testing
     @Test func `comes whole without its registry although one node has damaged bytes of all blobs`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
-        let blobs = try await Self.push(to: registry, AnonymousAccess())
+        let blobs = try await Self.push(to: registry, AnonymousCredentials())
         let reference = try Reference(parsing: registry.host + "/team/base:1")
         try await TestCluster.with(3) { cluster in
-            let trees = try await Self.fetch(reference, at: cluster.nodes[1...], AnonymousAccess())
+            let trees = try await Self.fetch(reference, at: cluster.nodes[1...], AnonymousCredentials())
             registry.halt()
             for blob in blobs { try Self.damage(blob, at: cluster.nodes[1]) }
-            let late = try await Self.fetch(reference, at: cluster.nodes[..<1], AnonymousAccess())
+            let late = try await Self.fetch(reference, at: cluster.nodes[..<1], AnonymousCredentials())
             #expect(late[0].layers.map(\.id) == trees[0].layers.map(\.id))
         }
     }

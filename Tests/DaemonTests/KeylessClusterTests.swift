@@ -63,9 +63,9 @@ struct KeylessClusterTests {
         let source = SharedSource(
             reference: reference, provider: ClosedRegistry(), credentials: ClosureCredentials { _ in login })
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
-        await #expect(throws: ClosedRegistry.Closed.self) { try await share.bring(blob, from: source) }
+        await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
         #expect(Set(dialer.heard) == [hasKey ? "login of ann" : "no login"])
-        _ = await share.peersResolution(of: reference, to: [CredentialsHash(login, host: "registry.test")])
+        _ = await share.resolutionFromPeers(of: reference, to: [CredentialsHash(login, host: "registry.test")])
         #expect(dialer.heard.last == (hasKey ? "1 marks" : "0 marks"))
     }
 }

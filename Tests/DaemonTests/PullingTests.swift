@@ -197,7 +197,7 @@ struct PullingTests {
             #expect(response["containerimage.digest"] != nil)
             #expect(dialer.count(of: .layer) >= 2)
             let store = puller.parts.snapshots
-            #expect(layers.allSatisfy { store.contains($0) && !store.isNeeded($0) })
+            #expect(layers.allSatisfy { store.contains($0) && !store.isPinned($0) })
             try await collect(layers, at: puller)
             #expect(!layers.contains { store.contains($0) })
         }

@@ -28,7 +28,7 @@ struct WrongBlobTests {
             damaged[7] ^= 1
             try blob.store(at: bench.first, as: damaged)
             try blob.store(at: bench.second)
-            try await bench.share.bring(blob.descriptor, from: bench.source)
+            try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked == [bench.first.selfID, bench.second.selfID])
             #expect(bench.share.standing.demotedPeers == [bench.first.selfID])
@@ -38,7 +38,7 @@ struct WrongBlobTests {
 
             let later = bench.blob(seed: 2)
             for node in [bench.first, bench.second] { try later.store(at: node) }
-            try await bench.share.bring(later.descriptor, from: bench.source)
+            try await bench.share.fetchBlob(later.descriptor, from: bench.source)
             #expect(try later.stored(at: bench.puller) == later.bytes)
             #expect(bench.dialer.asked.dropFirst(2) == [bench.second.selfID])
         }
@@ -51,7 +51,7 @@ struct WrongBlobTests {
             let blob = bench.blob(seed: 3)
             bench.dialer.breakOff(bench.first.selfID, [UInt8](repeating: 0, count: blob.bytes.count))
             try blob.store(at: bench.second)
-            try await bench.share.bring(blob.descriptor, from: bench.source)
+            try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked.last == bench.second.selfID)
             #expect(bench.share.standing.demotedPeers.isEmpty)
@@ -63,7 +63,7 @@ struct WrongBlobTests {
             let blob = bench.blob(seed: 4)
             bench.dialer.breakOff(bench.first.selfID, blob.bytes)
             try blob.store(at: bench.second)
-            try await bench.share.bring(blob.descriptor, from: bench.source)
+            try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.share.counters.current.layerBytesPulled == UInt64(blob.bytes.count))
             #expect(bench.share.standing.demotedPeers.isEmpty)
@@ -86,10 +86,10 @@ struct WrongBlobTests {
                 hosts: [server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
             let client = RegistryClient(configuration: settings, logger: bench.share.logger)
             let reference = try Reference(parsing: "\(server.host)/team/base:1")
-            let provider = RegistryBlobs(client.repository(of: reference, credentials: AnonymousAccess()))
-            try await bench.share.bring(
+            let provider = RegistryBlobs(client.repository(of: reference, credentials: AnonymousCredentials()))
+            try await bench.share.fetchBlob(
                 blob.descriptor,
-                from: SharedSource(reference: reference, provider: provider, credentials: AnonymousAccess()))
+                from: SharedSource(reference: reference, provider: provider, credentials: AnonymousCredentials()))
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(mirror.requests.count == 1 && server.requests.count == 1)
             client.shutdown()
@@ -162,8 +162,8 @@ private struct Bench: Sendable {
     ) async throws {
         // Nothing listens there.
         let reference = try Reference(parsing: "127.0.0.1:1/team/base:1")
-        let provider = RegistryBlobs(registry.repository(of: reference, credentials: AnonymousAccess()))
-        let source = SharedSource(reference: reference, provider: provider, credentials: AnonymousAccess())
+        let provider = RegistryBlobs(registry.repository(of: reference, credentials: AnonymousCredentials()))
+        let source = SharedSource(reference: reference, provider: provider, credentials: AnonymousCredentials())
         try await TestCluster.with(3) { cluster in
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let share = ImageShare(

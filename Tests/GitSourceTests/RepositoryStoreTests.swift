@@ -18,10 +18,10 @@ import Testing
     private static func need(
         showing progress: @escaping @Sendable (String) -> Void = { _ in },
         _ work: @escaping @Sendable () async throws -> Void
-    ) throws -> RepositoryStore.Need {
-        RepositoryStore.Need(
+    ) throws -> RepositoryStore.FetchRequest {
+        RepositoryStore.FetchRequest(
             remote: try GitRemote("https://h/r"), kind: "sha1",
-            isMet: { FileManager.default.fileExists(atPath: $0) },
+            isPresent: { FileManager.default.fileExists(atPath: $0) },
             fetch: { path in
                 try await work()
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: false)

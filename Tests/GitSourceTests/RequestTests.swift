@@ -28,10 +28,10 @@ import Testing
 
     @Test func `git gets the node's authorities, and Go's forms of NO_PROXY as host names`() throws {
         let environment = ["NO_PROXY": "*.corp", "SSL_CERT_FILE": "/ca.pem", "SSL_CERT_DIR": "/a:/b", "OTHER": "x"]
-        let inside = GitProgram.networkVariables(for: try GitRemote("https://git.corp/a"), in: environment)
+        let inside = GitCLI.networkVariables(for: try GitRemote("https://git.corp/a"), in: environment)
         #expect(inside["no_proxy"] == "git.corp,*.corp" && inside["OTHER"] == nil)
         #expect(inside["GIT_SSL_CAINFO"] == "/ca.pem" && inside["GIT_SSL_CAPATH"] == "/a")
-        #expect(GitProgram.networkVariables(for: try GitRemote("https://h/a"), in: environment)["no_proxy"] == nil)
+        #expect(GitCLI.networkVariables(for: try GitRemote("https://h/a"), in: environment)["no_proxy"] == nil)
     }
 
     @Test func `a source names its ref and directory`() throws {

@@ -59,10 +59,10 @@ import Testing
 
     @Test func `only a home node says which object a source has`() throws {
         var attributes = ["peerbuild.git.ref": "x", "peerbuild.git.object": Self.hashes[0], "git.mtime": "commit"]
-        GitRevision.note(nil, in: &attributes)
+        GitRevision.store(nil, in: &attributes)
         #expect(attributes == ["git.mtime": "commit"])
         let revision = GitRevision(ref: "refs/heads/main", object: Self.hashes[0])
-        GitRevision.note(revision, in: &attributes)
+        GitRevision.store(revision, in: &attributes)
         #expect(GitRevision(foundIn: attributes) == revision)
     }
 
@@ -84,19 +84,19 @@ import Testing
 
     @Test func `what git says is lines and counts, however it is cut`() {
         let text = "remote: hello\nReceiving objects:  50% (1/2)\rReceiving objects: 100% (2/2), done.\nfatal: gone\n"
-        let parts: [GitSpeech.Part] = [
+        let parts: [GitOutputParser.Part] = [
             .line("remote: hello"), .progress("Receiving objects", current: 1, total: 2),
             .progress("Receiving objects", current: 2, total: 2), .line("fatal: gone"),
         ]
         for size in [1, 7, 1000] {
-            var speech = GitSpeech()
-            var heard: [GitSpeech.Part] = []
+            var parser = GitOutputParser()
+            var heard: [GitOutputParser.Part] = []
             let bytes = Array(text.utf8)
             for start in stride(from: 0, to: bytes.count, by: size) {
-                heard += speech.hear(bytes[start..<min(bytes.count, start + size)])
+                heard += parser.parse(bytes[start..<min(bytes.count, start + size)])
             }
             #expect(heard == parts)
         }
-        #expect(GitSpeech.lastWords(Array("Counting:  1% (1/9)\rfatal: gone".utf8)) == "fatal: gone")
+        #expect(GitOutputParser.errorOutput(Array("Counting:  1% (1/9)\rfatal: gone".utf8)) == "fatal: gone")
     }
 }

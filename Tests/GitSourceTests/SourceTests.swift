@@ -31,7 +31,7 @@ import Testing
             snapshots = try SnapshotStore(root: directory + "/snapshots")
             source = try GitSource(
                 snapshots: snapshots, directory: directory + "/git", blobPath: { "\(directory)/\($0.hex)" },
-                lender: { _, _, body in try await body("/nonexistent") })
+                forwardAgent: { _, _, body in try await body("/nonexistent") })
         }
 
         /// The files of a source, by their paths.

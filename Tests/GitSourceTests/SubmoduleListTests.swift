@@ -13,7 +13,7 @@ import Testing
         let places = try list.places(
             tree: "160000 commit \(commit)\tlib/a\0" + "100644 blob \(commit)\tgone\0",
             remote: GitRemote("https://h/org/r.git"))
-        #expect(places == [CommitPlace(remote: try GitRemote("https://h/org/a.git"), object: commit)])
+        #expect(places == [CommitLocation(remote: try GitRemote("https://h/org/a.git"), object: commit)])
         #expect(throws: GitError.self, "a submodule without an address") {
             try list.places(tree: "160000 commit \(commit)\tother\0", remote: GitRemote("https://h/org/r.git"))
         }

@@ -106,7 +106,7 @@ import Transfer
         let difference = try await ImageDifference(of: first, and: now)
         #expect(!difference.isReproduced && difference.settings == ["config.Env"])
         #expect(difference.layers.map(\.step) == ["RUN 1", "RUN 2"])
-        #expect(difference.layers.map(\.isReal) == [false, true])
+        #expect(difference.layers.map(\.differsBeyondTimestamps) == [false, true])
         #expect(difference.layers.first?.files == ["/time": .time])
         #expect(
             difference.layers.last?.files == [

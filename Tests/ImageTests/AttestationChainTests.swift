@@ -76,7 +76,7 @@ import Testing
         try await Self.withImage(index, documents, referrers: referrers) { reference, node in
             let chain = try await node.source.attestationChain(
                 of: reference, platform: .host, mode: .standard, predicateTypes: ["wanted"],
-                credentials: AnonymousAccess())
+                credentials: AnonymousCredentials())
             #expect(chain.root == index.digest && chain.image == image.digest)
             #expect(chain.attestations == attestations.digest && chain.signature == signature.digest)
             #expect(
@@ -91,7 +91,7 @@ import Testing
         let image = try documents.addManifest([])
         try await Self.withImage(image, documents) { reference, node in
             let chain = try await node.source.attestationChain(
-                of: reference, platform: .host, mode: .standard, predicateTypes: [], credentials: AnonymousAccess())
+                of: reference, platform: .host, mode: .standard, predicateTypes: [], credentials: AnonymousCredentials())
             #expect(chain.root == image.digest && chain.attestations == nil && chain.blobs.isEmpty)
         }
     }

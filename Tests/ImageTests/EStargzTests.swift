@@ -86,7 +86,7 @@ import Testing
                 Self.input(chain, ["compression": "estargz", "name": name, "push": "true"]))
             try await ImageFixture.with { other in
                 let pulled = try await other.source.fetch(
-                    try Reference(parsing: name), platform: .host, credentials: AnonymousAccess())
+                    try Reference(parsing: name), platform: .host, credentials: AnonymousCredentials())
                 #expect(pulled.id == chain.id)
                 for (attributes, isKept) in [
                     ([:], true), (["compression": "estargz", "force-compression": "true"], true),

@@ -32,16 +32,16 @@ import ContentStore
             blob.urls = nil
             var layer = LayerDescriptor(id: blob.digest, bytes: 5, diffID: blob.digest, blob: blob)
             layer.created = 1
-            for keepsForeign in [true, false] {
+            for keepsForeignLayers in [true, false] {
                 let packer = LayerPacker(
                     content: node.content, snapshots: node.snapshots, index: node.loader.index,
                     compression: LayerCompression(.gzip), isForced: false, usesOCITypes: usesOCITypes,
-                    keepsForeign: keepsForeign)
+                    keepsForeignLayers: keepsForeignLayers)
                 let packed = try #require(try await packer.pack(LayerChain([layer]), epoch: nil, base: []).first)
-                #expect(packed.blob.mediaType == (keepsForeign ? foreign : plain))
-                #expect(packed.blob.urls == (keepsForeign ? ["https://vendor.example/layer"] : nil))
+                #expect(packed.blob.mediaType == (keepsForeignLayers ? foreign : plain))
+                #expect(packed.blob.urls == (keepsForeignLayers ? ["https://vendor.example/layer"] : nil))
                 #expect(packed.blob.annotations == nil)
-                #expect(ForeignLayer.isType(packed.blob.mediaType) == keepsForeign)
+                #expect(ForeignLayer.isType(packed.blob.mediaType) == keepsForeignLayers)
                 // Either way the blob can be fetched when it is needed.
                 #expect(packed.origins.map(\.urls) == [["https://vendor.example/layer"]])
             }

@@ -51,7 +51,7 @@ final class ImageFixture: Sendable {
     }
 
     func exporter(fetcher: BlobFetcher? = nil) -> ImageWriter {
-        ImageWriter(loader: loader, registry: registry, credentials: AnonymousAccess(), blobFetcher: fetcher)
+        ImageWriter(loader: loader, registry: registry, credentials: AnonymousCredentials(), blobFetcher: fetcher)
     }
 
     /// Pushes an image of two layers: busybox with its links, then a file that replaces and one that deletes.
@@ -85,7 +85,7 @@ final class ImageFixture: Sendable {
         let manifest = [UInt8](
             try encoder.encode(ImageManifest(config: configBlob, layers: [lower.blob, upper.blob])))
         let reference = try Reference(parsing: name)
-        let repository = registry.repository(of: reference, credentials: AnonymousAccess())
+        let repository = registry.repository(of: reference, credentials: AnonymousCredentials())
         for layer in [lower, upper] { try await repository.upload(layer.blob) { BlobSource(layer.bytes) } }
         try await repository.upload(configBlob) { BlobSource(configBytes) }
         try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: reference.tag ?? "latest")

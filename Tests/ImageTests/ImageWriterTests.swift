@@ -30,7 +30,7 @@ import Testing
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
+            let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
             try await body(registry, node, base, try node.addingLayer(to: pulled))
         }
     }
@@ -50,10 +50,10 @@ import Testing
                 try await ImageFixture.with { other in
                     let parsed = try Reference(parsing: reference)
                     let resolved = try await other.source.resolve(
-                        parsed, platform: .host, credentials: AnonymousAccess())
+                        parsed, platform: .host, credentials: AnonymousCredentials())
                     #expect(resolved.digest.description == response["containerimage.digest"])
                     #expect(Digest.of(resolved.config).description == response["containerimage.config.digest"])
-                    let again = try await other.source.fetch(parsed, platform: .host, credentials: AnonymousAccess())
+                    let again = try await other.source.fetch(parsed, platform: .host, credentials: AnonymousCredentials())
                     #expect(again.id == chain.id)
                     #expect(again.layers.prefix(2).map { $0.blob?.digest } == base.layers.map(\.digest))
                     let config = try JSONDecoder().decode(ImageConfig.self, from: Data(resolved.config))
@@ -75,7 +75,7 @@ import Testing
             #expect(again.root == first.root)
             try await ImageFixture.with { other in
                 let pulled = try await other.source.fetch(
-                    base.reference, platform: .host, credentials: AnonymousAccess())
+                    base.reference, platform: .host, credentials: AnonymousCredentials())
                 let second = try await other.exporter().assemble(
                     Self.input(try other.addingLayer(to: pulled), base: base.config, attributes), kind: .oci)
                 #expect(second.root == first.root)

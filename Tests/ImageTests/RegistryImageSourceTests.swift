@@ -21,12 +21,12 @@ import Testing
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
             let resolved = try await node.source.resolve(
-                base.reference, platform: .host, credentials: AnonymousAccess())
+                base.reference, platform: .host, credentials: AnonymousCredentials())
             #expect(resolved.digest == Digest.of(base.manifest))
             #expect(resolved.config == base.config)
             let reports = Mutex<[String]>([])
             let chain = try await node.source.fetch(
-                base.reference, platform: .host, credentials: AnonymousAccess(),
+                base.reference, platform: .host, credentials: AnonymousCredentials(),
                 progress: { status in
                     if status.isDone { reports.withLock { $0.append(status.id) } }
                 })
@@ -48,12 +48,12 @@ import Testing
         let registry = try await DockerRegistry.start()
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let first = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
+            let first = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
             for layer in base.layers { try node.content.delete(layer.digest) }
             registry.stop()
             var pinned = base.reference
             pinned.digest = Digest.of(base.manifest)
-            let second = try await node.source.fetch(pinned, platform: .host, credentials: AnonymousAccess())
+            let second = try await node.source.fetch(pinned, platform: .host, credentials: AnonymousCredentials())
             #expect(second == first)
         }
     }
@@ -63,7 +63,7 @@ import Testing
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let first = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
+            let first = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
             for layer in first.layers { try node.snapshots.remove(layer.id) }
             let blobs = base.layers.map(\.digest) + [Digest.of(base.config), Digest.of(base.manifest)]
             for blob in blobs {
@@ -71,7 +71,7 @@ import Testing
                 bytes[bytes.count / 2] ^= 1
                 try Data(bytes).write(to: URL(fileURLWithPath: node.content.path(of: blob)))
             }
-            let second = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
+            let second = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
             #expect(second == first)
             for blob in blobs { #expect(try node.content.reader(of: blob).damage() == nil) }
         }
@@ -87,7 +87,7 @@ import Testing
         let client = RegistryClient(configuration: settings, logger: Logger(label: "test"))
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of(bytes), size: Int64(bytes.count))
         let provider = RegistryBlobs(
-            client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess()))
+            client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials()))
         try await ImageFixture.with { node in
             try await node.loader.receive(blob, from: provider, progress: { _ in })
             #expect(try node.content.read(blob.digest) == bytes)
@@ -104,7 +104,7 @@ import Testing
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
             let provider = RegistryBlobs(
-                node.registry.repository(of: base.reference, credentials: AnonymousAccess()))
+                node.registry.repository(of: base.reference, credentials: AnonymousCredentials()))
             var config = ImageConfig(platform: .host)
             config.rootfs = ImageConfig.RootFilesystem(diffIDs: base.diffIDs.reversed())
             let loaded = ImageLoader.Loaded(
@@ -125,10 +125,10 @@ import Testing
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
             try await ImageFixture.with { other in
-                _ = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
+                _ = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
                 let reports = Mutex<[Digest]>([])
                 _ = try await other.source.fetch(
-                    base.reference, platform: .host, credentials: AnonymousAccess(),
+                    base.reference, platform: .host, credentials: AnonymousCredentials(),
                     blobFetcher: { blob in
                         reports.withLock { $0.append(blob.digest) }
                         try other.content.put(try node.content.read(blob.digest), expected: blob.digest)
@@ -146,12 +146,12 @@ import Testing
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
             let limited = try await node.source.fetch(
                 base.reference, platform: .host, attributes: ImageAttributes(attributes: ["image.layerlimit": "1"]),
-                credentials: AnonymousAccess())
+                credentials: AnonymousCredentials())
             #expect(limited.layers.map(\.diffID) == [base.diffIDs[0]])
             let wrong = try ImageAttributes(attributes: ["image.checksum": Digest.of([1]).description])
             let error = await #expect(throws: ImageError.self) {
                 try await node.source.fetch(
-                    base.reference, platform: .host, attributes: wrong, credentials: AnonymousAccess())
+                    base.reference, platform: .host, attributes: wrong, credentials: AnonymousCredentials())
             }
             #expect(error?.description.contains("does not match expected checksum") == true)
         }
@@ -164,7 +164,7 @@ import Testing
             let name = "\(registry.host)/nothing:1"
             let error = await #expect(throws: ImageError.self) {
                 try await node.source.resolve(
-                    try Reference(parsing: name), platform: .host, credentials: AnonymousAccess())
+                    try Reference(parsing: name), platform: .host, credentials: AnonymousCredentials())
             }
             let text = try #require(error?.description)
             #expect(text.hasPrefix("failed to resolve source metadata for \(name): not found"))
@@ -176,7 +176,7 @@ import Testing
         defer { registry.stop() }
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(registry.host)/base:1")
-            let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousAccess())
+            let pulled = try await node.source.fetch(base.reference, platform: .host, credentials: AnonymousCredentials())
             let client = MemoryContentStore()
             for blob in try base.layers.map({ try node.content.read($0.digest) }) + [base.config, base.manifest] {
                 await client.set(blob)

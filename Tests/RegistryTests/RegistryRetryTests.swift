@@ -11,7 +11,7 @@ import Testing
     private static let blob = RegistryFixture.blob(bytes)
 
     private static func repository(_ server: LoopbackHTTPServer, _ client: RegistryClient) throws -> Repository {
-        client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+        client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
     }
 
     /// A server that takes a second for `method` on a blob, and responds at once to other requests.

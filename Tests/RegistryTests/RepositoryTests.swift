@@ -11,16 +11,16 @@ import Testing
             let layer = (0..<3_000_000).map { UInt8(truncatingIfNeeded: $0 &* 31 ^ $0 >> 7) }
             let config = Array(#"{"os":"linux"}"#.utf8)
             let reference = try Reference(parsing: "\(registry.host)/team/app:1")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess())
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let layerBlob = RegistryFixture.blob(layer)
             let configBlob = RegistryFixture.blob(config)
             #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .uploaded)
-            #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .alreadyThere)
+            #expect(try await repository.upload(layerBlob) { BlobSource(layer) } == .alreadyExists)
             #expect(try await repository.upload(configBlob) { BlobSource(config) } == .uploaded)
             let manifest = RegistryFixture.manifest(config: configBlob, layer: layerBlob)
             try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: "1")
 
-            let fresh = client.repository(of: reference, credentials: AnonymousAccess())
+            let fresh = client.repository(of: reference, credentials: AnonymousCredentials())
             let root = try await fresh.resolve()
             #expect(root.digest == Digest.of(manifest))
             #expect(root.mediaType == MediaType.ociManifest)
@@ -38,10 +38,10 @@ import Testing
             let bytes = Array("shared layer".utf8)
             let blob = RegistryFixture.blob(bytes)
             let first = client.repository(
-                of: try Reference(parsing: "\(registry.host)/base:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/base:1"), credentials: AnonymousCredentials())
             try await first.upload(blob) { BlobSource(bytes) }
             let second = client.repository(
-                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             let outcome = try await second.upload(blob, mountSources: ["base"]) {
                 Issue.record("the bytes were asked for")
                 return BlobSource(bytes)
@@ -54,7 +54,7 @@ import Testing
     @Test func `a missing tag is told with image, host and status`() async throws {
         try await RegistryFixture.withRegistry { registry, client in
             let reference = try Reference(parsing: "\(registry.host)/nothing:here")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess())
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
             #expect(error?.kind == .notFound)
             #expect(error?.status == 404)
@@ -66,7 +66,7 @@ import Testing
         let port = try DockerRegistry.freePort()
         let client = RegistryFixture.client()
         let reference = try Reference(parsing: "127.0.0.1:\(port)/app:1")
-        let repository = client.repository(of: reference, credentials: AnonymousAccess())
+        let repository = client.repository(of: reference, credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
         #expect(error?.kind == .unreachable)
         let text = try #require(error?.description)
@@ -78,7 +78,7 @@ import Testing
         try await RegistryFixture.withRegistry { registry, other in
             let client = RegistryFixture.client([registry.host: RegistryHostConfiguration(http: false)])
             let reference = try Reference(parsing: "\(registry.host)/app:1")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess())
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
             #expect(error?.kind == .tls)
             #expect(error?.description.contains("set http = true") == true)
@@ -91,7 +91,7 @@ import Testing
             let client = RegistryFixture.client([registry.host: RegistryHostConfiguration(http: false)])
             let bytes = Array("x".utf8)
             let reference = try Reference(parsing: "\(registry.host)/app:1")
-            let repository = client.repository(of: reference, credentials: AnonymousAccess(), isInsecure: true)
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials(), isInsecure: true)
             #expect(try await repository.upload(RegistryFixture.blob(bytes)) { BlobSource(bytes) } == .uploaded)
             client.shutdown()
         }
@@ -108,7 +108,7 @@ import Testing
             let client = RegistryFixture.client([registry.host: .init(http: http, insecure: true, keyPairs: [pair])])
             defer { client.shutdown() }
             let repository = client.repository(
-                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             try await repository.upload(RegistryFixture.blob([1])) { BlobSource([1]) }
             #expect(try await repository.readBlob(RegistryFixture.blob([1])) == [1])
         }
@@ -119,13 +119,13 @@ import Testing
             let bytes = Array("mirrored".utf8)
             let blob = RegistryFixture.blob(bytes)
             let upstream = plain.repository(
-                of: try Reference(parsing: "\(registry.host)/proxy/library/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/proxy/library/app:1"), credentials: AnonymousCredentials())
             try await upstream.upload(blob) { BlobSource(bytes) }
             let mirror = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(404) }
             let client = RegistryFixture.client([
                 "docker.io": RegistryHostConfiguration(mirrors: [mirror.host, "http://\(registry.host)/proxy"])
             ])
-            let hub = client.repository(of: try Reference(parsing: "app:1"), credentials: AnonymousAccess())
+            let hub = client.repository(of: try Reference(parsing: "app:1"), credentials: AnonymousCredentials())
             #expect(try await hub.readBlob(blob) == bytes)
             #expect(mirror.requests.map(\.target) == ["/v2/library/app/blobs/\(blob.digest)?ns=docker.io"])
             client.shutdown()
@@ -151,7 +151,7 @@ import Testing
         }
         let client = RegistryFixture.client([server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let blob = RegistryFixture.blob(bytes)
         let restart = await #expect(throws: BlobRestart.self) { try await repository.download(blob) { _ in } }
         #expect(restart?.description.contains("\(mirror.host) sent a wrong answer: the blob has digest") == true)
@@ -180,7 +180,7 @@ import Testing
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let pieces = Pieces()
         try await repository.download(RegistryFixture.blob(bytes)) { await pieces.add($0) }
         #expect(await pieces.bytes == bytes)
@@ -244,7 +244,7 @@ import Testing
             let client = RegistryFixture.client([registry.host: settings])
             defer { client.shutdown() }
             let repository = client.repository(
-                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousAccess())
+                of: try Reference(parsing: "\(registry.host)/app:1"), credentials: AnonymousCredentials())
             guard isRight else {
                 let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
                 #expect(error?.kind == .tls || error?.kind == .unreachable)
@@ -261,7 +261,7 @@ import Testing
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let wanted = RegistryFixture.blob(Array("good".utf8))
         let error = await #expect(throws: RegistryError.self) { try await repository.download(wanted) { _ in } }
         #expect(error?.kind == .invalid)
@@ -279,7 +279,7 @@ import Testing
         }
         let client = RegistryFixture.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) {
             try await repository.readBlob(RegistryFixture.blob([1]))
         }

@@ -20,7 +20,7 @@ import Testing
         let client = Self.client()
         let notices = Mutex<Set<String>>([])
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess()
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials()
         ) { text, _ in notices.withLock { _ = $0.insert(text) } }
         let error = await #expect(throws: RegistryError.self) { try await repository.download(Self.blob) { _ in } }
         #expect(error?.kind == .silent)
@@ -38,7 +38,7 @@ import Testing
         }
         let client = Self.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
         #expect(error?.kind == .silent)
         #expect(error?.host == tokens.host)
@@ -54,7 +54,7 @@ import Testing
         }
         let client = Self.client([server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         #expect(try await repository.readBlob(Self.blob) == Array("layer".utf8))
         #expect(mirror.requests.count == 1)
         client.shutdown()

@@ -22,7 +22,7 @@ import Testing
     private static func token(_ text: String) -> Response { Response(200, body: Array(#"{"token":"\#(text)"}"#.utf8)) }
 
     private static func repository(
-        _ server: LoopbackHTTPServer, _ client: RegistryClient, _ credentials: any CredentialSource = AnonymousAccess()
+        _ server: LoopbackHTTPServer, _ client: RegistryClient, _ credentials: any CredentialSource = AnonymousCredentials()
     ) throws -> Repository {
         client.repository(of: try Reference(parsing: "\(server.host)/app:1"), credentials: credentials)
     }
@@ -124,11 +124,11 @@ import Testing
             asked.withLock { $0.append([request.host] + request.scopes) }
             return RegistryToken(text: "client")
         }
-        let credentials = NotedCredentials(source)
+        let credentials = RecordingCredentials(source)
         let repository = try Self.repository(server, client, credentials)
         for _ in 0..<2 { #expect(try await repository.readBlob(blob) == Self.body) }
         #expect(asked.withLock(\.self) == [[server.host, "repository:app:pull"]])
-        #expect(credentials.marks.count == 1)
+        #expect(credentials.credentialHashes.count == 1)
         try await server.stop()
     }
 

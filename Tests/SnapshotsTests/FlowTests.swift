@@ -143,16 +143,16 @@ internal import Transfer
         defer { FileTree.remove(directory) }
         let (holder, store) = (try ContentStore(root: directory + "/a"), try ContentStore(root: directory + "/b"))
         let digest = try holder.put([1, 2, 3])
-        for waits in [false, true] {
+        for waitsIfBusy in [false, true] {
             let (near, far) = MemoryStream.pair()
             try await far.send(TransferMessage.waiting.encoded())
             async let served: Void? = try? holder.serveBlob(digest, on: far)
-            if waits {
+            if waitsIfBusy {
                 try await store.pullBlob(digest, from: near)
                 #expect(try store.read(digest) == [1, 2, 3])
             } else {
                 await #expect(throws: TransferError.busy) {
-                    try await store.pullBlob(digest, from: near, waits: false)
+                    try await store.pullBlob(digest, from: near, waitsIfBusy: false)
                 }
                 #expect(!store.contains(digest))
             }

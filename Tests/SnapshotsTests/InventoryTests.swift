@@ -59,7 +59,7 @@ internal import Testing
         inventory.found(Array(layers[..<10]))
         #expect(Set(inventory.recent) == Set(layers[..<10]))
         for layer in layers[10...] { inventory.add(layer, bytes: 1) }
-        for layer in [5, 6, 5] { inventory.note(layers[layer]) }
+        for layer in [5, 6, 5] { inventory.touch(layers[layer]) }
         inventory.remove(layers[6])
         #expect(inventory.recent.prefix(3) == [layers[5], layers[2_999], layers[2_998]])
         #expect(inventory.recent.count <= 2 * LayerInventory.recentMax)

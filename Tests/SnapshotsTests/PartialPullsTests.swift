@@ -10,22 +10,22 @@ internal import Testing
 
     @Test func `one pulls a layer and the others wait until it ends`() async {
         let pulls = PartialPulls(root: "/none")
-        #expect(await !pulls.waitForOther(layer))
-        #expect(await !pulls.waitForOther(Digest.of([2])))
+        #expect(await !pulls.waitForRunningPull(layer))
+        #expect(await !pulls.waitForRunningPull(Digest.of([2])))
         await withTaskGroup(of: Bool.self) { group in
-            for _ in 0..<3 { group.addTask { await pulls.waitForOther(layer) } }
+            for _ in 0..<3 { group.addTask { await pulls.waitForRunningPull(layer) } }
             // A waiter that comes after the end gets the turn, and ends it for those that wait for it.
             pulls.end(layer)
             for await hasWaited in group where !hasWaited { pulls.end(layer) }
         }
-        #expect(await !pulls.waitForOther(layer))
+        #expect(await !pulls.waitForRunningPull(layer))
     }
 
     @Test func `a cancelled task does not wait for another's pull`() async {
         let pulls = PartialPulls(root: "/none")
-        #expect(await !pulls.waitForOther(layer))
+        #expect(await !pulls.waitForRunningPull(layer))
         await withTaskGroup(of: Bool.self) { group in
-            group.addTask { await pulls.waitForOther(layer) }
+            group.addTask { await pulls.waitForRunningPull(layer) }
             group.cancelAll()
             #expect(await group.next() == true)
         }
@@ -36,7 +36,7 @@ internal import Testing
         defer { FileTree.remove(root) }
         let pulls = PartialPulls(root: root)
         for path in ["/pulls", "/trash", "/pulls/\(layer.hex)", "/pulls/other"] { try makeDirectory(root + path) }
-        #expect(await !pulls.waitForOther(layer))
+        #expect(await !pulls.waitForRunningPull(layer))
         #expect(!pulls.remove(layer) && access(pulls.path(of: layer), F_OK) == 0)
         #expect(try pulls.list().map(\.isInUse) == [true])
         pulls.end(layer)

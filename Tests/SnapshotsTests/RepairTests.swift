@@ -20,7 +20,7 @@ internal import Transfer
         let damages = try store.inspector.verify(layer)
         let found = Set(damages.map { "\(String(decoding: $0.path, as: UTF8.self)) \($0.kind)" })
         #expect(found.isSuperset(of: expected), "\(found)")
-        try store.inspector.setAside(damages)
+        try store.inspector.quarantineUnpinned(damages)
         #expect(!store.snapshots.contains(layer))
         #expect(output("ls \(store.root)/store/staging") == "")
         let tally = PullTally()

@@ -14,13 +14,13 @@ internal import Transfer
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }
         let store = try SnapshotStore(root: root)
-        store.sweeper.begin()
+        store.backgroundRemover.begin()
         for number in 0..<10 {
             let work = try store.prepare(over: .scratch)
             if number.isMultiple(of: 2) { mkdir(work.path + "/\(number)", 0o755) }
             _ = try store.commit(work)
         }
-        store.sweeper.finish()
+        store.backgroundRemover.finish()
         #expect(output("ls \(root)/work; ls \(root)/layers | wc -l") == "5\n")
     }
 

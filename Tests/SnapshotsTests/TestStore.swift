@@ -31,7 +31,7 @@ final class TestStore: Sendable {
 
     var archives: LayerArchives { LayerArchives(of: snapshots) }
     var inspector: LayerInspector { LayerInspector(of: snapshots) }
-    var trees: DerivedTrees { DerivedTrees(in: snapshots) }
+    var trees: DerivedSnapshots { DerivedSnapshots(in: snapshots) }
 
     static func freshDirectory() -> String {
         let base = getenv("TMPDIR").map { String(cString: $0) } ?? "/var/tmp"
@@ -267,7 +267,7 @@ final class PullTally: Sendable {
         }
         observer.deduplicated = { bytes in self.state.withLock { $0.deduplicated += bytes } }
         observer.resumed = { bytes in self.state.withLock { $0.resumed += bytes } }
-        observer.lied = { id in self.state.withLock { $0.liars.append(id) } }
+        observer.sentCorruptData = { id in self.state.withLock { $0.liars.append(id) } }
         observer.failed = { id, _ in self.state.withLock { $0.failed.append(id) } }
         return observer
     }

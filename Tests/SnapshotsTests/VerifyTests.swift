@@ -29,7 +29,7 @@ internal import Transfer
                 "d/big content", "gone missing", "mode metadata", "surplus surplus", "d/other surplus", "link metadata",
             ]), "\(found)")
         #expect(!found.contains { $0.hasPrefix("small") || $0.hasPrefix("null") })
-        try store.inspector.setAside(damages)
+        try store.inspector.quarantineUnpinned(damages)
         #expect(!store.snapshots.contains(layer))
         let tally = PullTally()
         try await store.puller.pull(
@@ -45,7 +45,7 @@ internal import Transfer
         let layer = chain.layers[0].id
         shell("echo 2 > \(store.snapshots.contentPath(of: layer))/a")
         let view = try store.snapshots.view(of: chain)
-        #expect(throws: SnapshotError.self) { try store.inspector.setAside(store.inspector.verify(layer)) }
+        #expect(throws: SnapshotError.self) { try store.inspector.quarantineUnpinned(store.inspector.verify(layer)) }
         #expect(throws: SnapshotError.self) { try store.snapshots.remove(layer) }
         view.release()
         try store.snapshots.remove(layer)

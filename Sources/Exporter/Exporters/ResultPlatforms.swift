@@ -106,13 +106,13 @@ package struct ResultPlatforms: Sendable, Hashable {
             wanted.append(platform)
         }
         if wanted.count == 1, entries.count == 1 {
-            guard !Self.suits(entries[0].platform, wanted[0]) else { return nil }
+            guard !Self.matches(entries[0].platform, wanted[0]) else { return nil }
             return "Requested platform \"\(wanted[0])\" does not match result platform \"\(entries[0].platform)\""
         }
         if !isMultiPlatform, wanted.count > 1 {
             return "Multiple platforms requested but result is not multi-platform"
         }
-        let isComplete = wanted.allSatisfy { wish in entries.contains { Self.suits($0.platform, wish) } }
+        let isComplete = wanted.allSatisfy { wish in entries.contains { Self.matches($0.platform, wish) } }
         guard !isComplete || wanted.count != entries.count else { return nil }
         let names = (wanted.map(\.description).sorted(), entries.map(\.platform.description).sorted())
         return "Requested platforms \(names.0.joined(separator: ",")) do not match result platforms "
@@ -120,7 +120,7 @@ package struct ResultPlatforms: Sendable, Hashable {
     }
 
     /// Who asks for no certain version of the system takes any.
-    private static func suits(_ made: Platform, _ wanted: Platform) -> Bool {
+    private static func matches(_ made: Platform, _ wanted: Platform) -> Bool {
         var made = made
         made.osFeatures = wanted.osFeatures
         if wanted.osVersion == nil { made.osVersion = nil }

@@ -96,7 +96,7 @@ extension Node: LocalCache {
             usage.text = known.text
             usage.parents = known.parent.map { [$0.hex] } ?? []
             usage.keepers = keepers[layer] ?? []
-            usage.isInUse = snapshots.isNeeded(layer) || executing.records.isPromised(layer) || awaited.contains(layer)
+            usage.isInUse = snapshots.isPinned(layer) || executing.records.isPromised(layer) || awaited.contains(layer)
             return usage
         }
     }
@@ -247,7 +247,7 @@ extension Node {
         guard !layers.isEmpty else { return }
         try await remove(layers, promisedUntil, removed)
         try await BlockingThread.run { [index = executing.loader.index, snapshots = stores.snapshots] in
-            index.forgetLayers { snapshots.contains($0) }
+            index.prune { snapshots.contains($0) }
         }
     }
 
@@ -264,7 +264,7 @@ extension Node {
             return try await BlockingThread.run { [pulls = stores.snapshots.partialPulls] in pulls.remove(layer) }
         }
         guard let blob = Digest(usage.id) else { return false }
-        return try stores.blobs.collect(blob)
+        return try stores.blobs.evict(blob)
     }
 
     /// Removes layers with their records, except those that are served, built on, awaited or promised to a peer.
@@ -275,7 +275,7 @@ extension Node {
         let condemned = executing.records.condemn(await unneeded(wanted.map(\.layer)))
         defer { executing.records.finishCollection(of: condemned) }
         // Nobody finds them from here on, but somebody may just have done so.
-        if stores.blobs.isInWork { try await Task.sleep(for: settings.settlingTime) }
+        if stores.blobs.hasLeases { try await Task.sleep(for: settings.settlingTime) }
         let layers = await unneeded(condemned)
         let usages = Dictionary(wanted) { first, _ in first }
         // Nobody must be told of a record whose layers go: the keys first, a period later the records, then the layers.
@@ -326,7 +326,7 @@ extension Node {
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
         let awaited = await coordinator.solver.awaitedHere
         return layers.filter {
-            !stores.snapshots.isNeeded($0) && !executing.records.isLeased($0) && !awaited.contains($0)
+            !stores.snapshots.isPinned($0) && !executing.records.isLeased($0) && !awaited.contains($0)
         }
     }
 

@@ -131,7 +131,7 @@ package final class Node: Sendable {
         let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
-            let use = blobs.use()
+            let use = blobs.lease()
             defer { use.end() }
             // Another node may have made the image, where its layers are.
             _ = try await fetcher.fetchBlob(document)
@@ -190,7 +190,7 @@ package final class Node: Sendable {
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)
         jobs.start { await scrubber.run() }
-        stores.snapshots.sweeper.begin()
+        stores.snapshots.backgroundRemover.begin()
         await discover()
         let addresses = await peers.seeds.lookUp()
         await withTaskGroup(of: Void.self) { group in
@@ -221,7 +221,7 @@ package final class Node: Sendable {
         writeUses()
         await peers.links.stop()
         steps.shutdown()
-        stores.snapshots.sweeper.finish()
+        stores.snapshots.backgroundRemover.finish()
         registry.shutdown()
         coordinator.downloads.shutdown()
     }

@@ -43,7 +43,7 @@ struct NodeRoot: Sendable {
         (records, recordsDamage) = try Self.openRecords(at: root + "/records.sqlite")
         stores = NodeStores(
             root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"), records: records)
-        snapshots.learn(try stores.records.layerSizes())
+        snapshots.setSizes(try stores.records.layerSizes())
         guard settings.keys.hasClusterKey || Node.isLoopback(settings.bind.host) else {
             throw NodeError.publicBind(settings.bind)
         }

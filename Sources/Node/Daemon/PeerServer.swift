@@ -127,7 +127,7 @@ struct PeerServer: Sendable {
             return stream.reset()
         }
         do {
-            let use = service.pinsBlobs ? blobs.use() : nil
+            let use = service.pinsBlobs ? blobs.lease() : nil
             defer { use?.end() }
             let scope = BuildScope(build: "", traceparent: stream.traceparent, spans: spans)
             try await BuildScope.$current.withValue(scope) {

@@ -56,7 +56,7 @@ package final class StoreVerification: Sendable {
         if settingAside, !damages.isEmpty {
             // The node revokes the results that were built on the layer at its next start.
             try VerificationLog(in: RecordStore(path: root + "/records.sqlite")).scheduleRevocations(for: layer)
-            try inspector.setAside(damages)
+            try inspector.quarantineUnpinned(damages)
         }
         return damages.map(\.description)
     }

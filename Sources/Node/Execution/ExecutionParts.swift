@@ -107,7 +107,7 @@ package struct ExecutionParts: Sendable {
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
-            lender: { try await ForwardedAgent.lend($0, of: $1, $2) })
+            forwardAgent: { try await ForwardedAgent.lend($0, of: $1, $2) })
         exports = PeerExportService(
             runner: ExportRunner(
                 loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),

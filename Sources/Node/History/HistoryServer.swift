@@ -94,7 +94,7 @@ package struct HistoryServer: Sendable {
 
     /// Stores an entry with the blobs that follow it; false when there is a later word on its reference.
     private func receive(_ entry: HistoryEntry, from stream: any PeerStream) async throws -> Bool {
-        let use = store.blobs.use()
+        let use = store.blobs.lease()
         defer {
             use.end()
             store.removeUnwanted([entry])

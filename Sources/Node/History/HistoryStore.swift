@@ -13,7 +13,7 @@ internal import Synchronization
 package final class HistoryStore: Sendable {
     private struct State {
         /// Builds that run, with what keeps their blobs.
-        var running: [String: (entry: HistoryEntry, blobs: BlobUse)] = [:]
+        var running: [String: (entry: HistoryEntry, blobs: BlobLease)] = [:]
         var entries: [String: HistoryEntry] = [:]
         /// Blobs whose records are gone, but which were in use then.
         var unwanted: Set<Digest> = []
@@ -119,7 +119,7 @@ package final class HistoryStore: Sendable {
 
     /// Notes a build that runs; what is written until it is stored stays.
     package func begin(_ entry: HistoryEntry) {
-        let use = blobs.use()
+        let use = blobs.lease()
         let replaced = state.withLock { $0.running.updateValue((entry, use), forKey: entry.reference) }
         replaced?.blobs.end()
         tell()
@@ -204,7 +204,7 @@ package final class HistoryStore: Sendable {
             for entry in state.entries.values { state.unwanted.subtract(entry.blobs.map(\.digest)) }
             for blob in state.unwanted {
                 do {
-                    if try blobs.collect(blob) { state.unwanted.remove(blob) }
+                    if try blobs.evict(blob) { state.unwanted.remove(blob) }
                 } catch {
                     logger.warning("a blob of a build record cannot be deleted", metadata: ["error": "\(error)"])
                 }

@@ -24,7 +24,7 @@ struct ReplayReport {
         for source in changedSources { lines.append("  source " + Self.shown(source)) }
         let (then, again) = difference.layerCounts
         if then != again { lines.append("  it had \(then) layers, and has \(again) now") }
-        for layer in difference.layers where layer.isReal { lines += description(of: layer) }
+        for layer in difference.layers where layer.differsBeyondTimestamps { lines += description(of: layer) }
         if !difference.settings.isEmpty {
             lines.append("  other settings: " + Self.shown(difference.settings.joined(separator: ", ")))
         }
@@ -33,7 +33,7 @@ struct ReplayReport {
     }
 
     private var verdict: String {
-        let real = difference.layers.count(where: \.isReal)
+        let real = difference.layers.count(where: \.differsBeyondTimestamps)
         guard isReproduced else {
             let layers = "\(real) of \(difference.layerCounts.first) layers \(real == 1 ? "differs" : "differ")"
             return "\(image) does not reproduce:" + (real == 0 ? "" : " " + layers)

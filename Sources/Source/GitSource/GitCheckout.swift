@@ -4,7 +4,7 @@ internal import Glibc
 
 /// Writes the files of a commit, and of its submodules, into an empty directory.
 struct GitCheckout: Sendable {
-    let program: GitProgram
+    let program: GitCLI
     let request: GitRequest
     let revision: GitRevision
     /// The bare repository that has the commit.
@@ -84,7 +84,7 @@ struct GitCheckout: Sendable {
         try await git(["init", "--quiet", "--bare", "--template=", format, own], in: "/")
         try await program.forRemote.run(
             [
-                "--git-dir=" + own, "fetch", "--no-tags", "--no-write-fetch-head", "--progress", GitProgram.remoteName,
+                "--git-dir=" + own, "fetch", "--no-tags", "--no-write-fetch-head", "--progress", GitCLI.remoteName,
                 revision.object + ":" + ref,
             ], in: "/", .transfer("fetch remote", request.remote))
         try await git(["--git-dir=" + own, "bundle", "create", "--quiet", root + "/bundle", ref], in: "/")
@@ -98,10 +98,10 @@ struct GitCheckout: Sendable {
         var status = stat()
         guard !request.skipsSubmodules, lstat(tree + "/.gitmodules", &status) == 0 else { return false }
         let arguments = place + ["submodule", "update", "--init", "--recursive", "--progress"]
-        let work = GitProgram.Work.transfer("update submodules for", request.remote)
+        let work = GitCLI.Work.transfer("update submodules for", request.remote)
         do {
             try await program.run(arguments + ["--depth=1"], in: tree, work)
-        } catch GitError.failed(_, _, let words) where words.contains("shallow") {
+        } catch GitError.failed(_, _, let stderr) where stderr.contains("shallow") {
             try await program.run(arguments, in: tree, work)
         }
         return true

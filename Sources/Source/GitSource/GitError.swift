@@ -14,8 +14,8 @@ package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
     /// A program that reads repositories is not on this node: its path and Debian's package.
     case programMissing(String, package: String)
     /// Git's own words for what went wrong.
-    case failed(doing: String, remote: String, words: String)
-    case stopped(doing: String, remote: String, why: String)
+    case failed(action: String, remote: String, stderr: String)
+    case stopped(action: String, remote: String, why: String)
     case directory(String, remote: String)
     case signature(String, String)
 
@@ -33,11 +33,11 @@ package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
             "no SSH key \"\(id)\" forwarded from the client; give one with --ssh \(id)"
         case .programMissing(let path, let package):
             "\(path) is missing on this node, and the build reads a git repository; install the package \(package)"
-        case .failed(let doing, let remote, let words):
-            "failed to \(doing) \(remote): git stderr:\n\(words)"
-                + (["could not read Username", "Authentication failed"].contains { words.contains($0) }
+        case .failed(let action, let remote, let stderr):
+            "failed to \(action) \(remote): git stderr:\n\(stderr)"
+                + (["could not read Username", "Authentication failed"].contains { stderr.contains($0) }
                     ? "\nif the repository is private, give its token: --secret id=GIT_AUTH_TOKEN" : "")
-        case .stopped(let doing, let remote, let why): "failed to \(doing) \(remote): \(why)"
+        case .stopped(let action, let remote, let why): "failed to \(action) \(remote): \(why)"
         case .directory(let path, let remote):
             "invalid subdir \(path): \(remote) has no directory of that name"
         case .signature(let remote, let why): "failed to verify the signature of \(remote): \(why)"

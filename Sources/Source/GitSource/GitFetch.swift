@@ -2,7 +2,7 @@ internal import Foundation
 
 /// Brings one object of a remote, and what it consists of, into a bare repository of this node.
 struct GitFetch: Sendable {
-    let program: GitProgram
+    let program: GitCLI
     let remote: GitRemote
     let object: String
     /// The bare repository; it is made when it does not exist.
@@ -27,16 +27,16 @@ struct GitFetch: Sendable {
     func run() async throws {
         let kept = Self.ref(of: object)
         if !FileManager.default.fileExists(atPath: repository + "/HEAD") { try await make() }
-        try await removeLeftovers()
+        try await removeStaleFiles()
         let mark = repository + Self.unfinished
         try Data().write(to: URL(fileURLWithPath: mark))
         do {
             try await fetch(["--depth=1"], [object + ":" + kept])
-        } catch GitError.failed(_, _, let words) where words.contains("shallow") {
+        } catch GitError.failed(_, _, let stderr) where stderr.contains("shallow") {
             // A server that only gives files.
             try await fetch([], [object + ":" + kept])
-        } catch GitError.failed(_, _, let words)
-            where words.contains("not our ref") || words.contains("unadvertised object")
+        } catch GitError.failed(_, _, let stderr)
+            where stderr.contains("not our ref") || stderr.contains("unadvertised object")
         {
             try await fetchAll()
         }
@@ -44,7 +44,7 @@ struct GitFetch: Sendable {
     }
 
     /// Removes locks and parts of packs that a git left which was killed: nobody else fetches into the repository.
-    private func removeLeftovers() async throws {
+    private func removeStaleFiles() async throws {
         guard FileManager.default.fileExists(atPath: repository + Self.unfinished) else { return }
         try await program.runTool(
             [
@@ -54,7 +54,7 @@ struct GitFetch: Sendable {
     }
 
     /// Brings the commit and its directories; files come when they are read, from the same remote.
-    func runWithoutFiles() async throws {
+    func runWithoutBlobs() async throws {
         try await make()
         try await fetch(["--depth=1", "--filter=blob:none"], [object + ":" + Self.ref(of: object)])
     }
@@ -72,7 +72,7 @@ struct GitFetch: Sendable {
             "--git-dir=" + repository, "fetch", "--no-tags", "--no-write-fetch-head", "--force", "--progress",
         ]
         try await program.forRemote.run(
-            arguments + options + [GitProgram.remoteName] + refs, in: "/", .transfer("fetch remote", remote))
+            arguments + options + [GitCLI.remoteName] + refs, in: "/", .transfer("fetch remote", remote))
     }
 
     /// For a server that gives only what its refs name: the object may lie anywhere below them.

@@ -7,7 +7,7 @@ package struct GitRevision: Sendable, Hashable {
     /// The commit of an annotated tag; nil for a commit.
     package var commit: String?
     /// Who may have the files of its submodules; nil when there are none, or they are left out.
-    var readers: String?
+    var submoduleScope: String?
 
     package init(ref: String, object: String, commit: String? = nil) {
         self.ref = ref
@@ -72,7 +72,7 @@ package struct GitRevision: Sendable, Hashable {
         if request.makesBundle { identity.append("as bundle, " + ref) }
         if let bundle = request.bundle { identity.append("from \(bundle.digest)") }
         if request.skipsSubmodules { identity.append("no submodules") }
-        if let readers { identity.append("submodules for " + readers) }
+        if let submoduleScope { identity.append("submodules for " + submoduleScope) }
         if request.fileTimes == .commit { identity.append("times of the commit") }
         return identity
     }
@@ -90,7 +90,7 @@ extension GitRevision {
     }
 
     /// Adds it to the attributes of a source, or removes what a client may have put there.
-    package static func note(_ revision: GitRevision?, in attributes: inout [String: String]) {
+    package static func store(_ revision: GitRevision?, in attributes: inout [String: String]) {
         attributes[refName] = revision?.ref
         attributes[objectName] = revision?.object
     }

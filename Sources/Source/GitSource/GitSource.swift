@@ -15,7 +15,7 @@ package final class GitSource: Sendable {
         package var tag: GitObject?
     }
 
-    private struct Question: Hashable {
+    private struct RefQuery: Hashable {
         var url: String
         var ref: String
         var bundle: GitBundle?
@@ -24,39 +24,39 @@ package final class GitSource: Sendable {
     private let snapshots: SnapshotStore
     /// What is kept of remotes between builds.
     package let store: RepositoryStore
-    private let lender: AgentLender
+    private let forwardAgent: SSHAgentForwarder
     /// Where the blob of a bundle lies.
     private let blobPath: @Sendable (Digest) -> String
     /// What refs mean: the same for the rest of a session.
-    private let answers = Mutex(SessionMemory<Question, GitRevision>())
+    private let sessionCache = Mutex(SessionMemory<RefQuery, GitRevision>())
     /// What was found for the keys of sources.
-    private let keyed = Mutex<[String: GitRevision]>([:])
-    private static let keyedMax = 10_000
-    private let submodules = SubmoduleMemory()
+    private let revisionsByKey = Mutex<[String: GitRevision]>([:])
+    private static let revisionsByKeyMax = 10_000
+    private let submodules = SubmoduleCache()
     /// Who may have the submodules of what a session reads.
-    private let readers = Mutex(SessionMemory<CommitPlace, String>())
+    private let submoduleScope = Mutex(SessionMemory<CommitLocation, String>())
 
     /// Makes a source that keeps repositories in `directory`, which is made when needed.
     package init(
         snapshots: SnapshotStore, directory: String, blobPath: @escaping @Sendable (Digest) -> String,
-        lender: @escaping AgentLender
+        forwardAgent: @escaping SSHAgentForwarder
     ) throws {
         self.snapshots = snapshots
         self.blobPath = blobPath
-        self.lender = lender
+        self.forwardAgent = forwardAgent
         store = try RepositoryStore(root: directory)
     }
 
     /// Keeps what a source's key stands for, for the fetch that follows.
-    package func remember(_ revision: GitRevision, as key: String) {
-        keyed.withLock { keyed in
-            if keyed.count >= Self.keyedMax { keyed = [:] }
-            keyed[key] = revision
+    package func cache(_ revision: GitRevision, as key: String) {
+        revisionsByKey.withLock { revisionsByKey in
+            if revisionsByKey.count >= Self.revisionsByKeyMax { revisionsByKey = [:] }
+            revisionsByKey[key] = revision
         }
     }
 
     /// What a source's key stands for; nil when it was found long ago.
-    package func remembered(as key: String) -> GitRevision? { keyed.withLock { $0[key] } }
+    package func cachedRevision(as key: String) -> GitRevision? { revisionsByKey.withLock { $0[key] } }
 
     /// What the ref means now, after the remote has let the client in.
     ///
@@ -68,17 +68,17 @@ package final class GitSource: Sendable {
         _ request: GitRequest, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> GitRevision {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
-        let question = Question(
+        let query = RefQuery(
             url: request.remote.url, ref: request.pinned ?? request.ref, bundle: request.bundle)
-        let known = answers.withLock { answers in sessions.compactMap { answers[$0, question] }.first }
+        let known = sessionCache.withLock { sessionCache in sessions.compactMap { sessionCache[$0, query] }.first }
         var revision: GitRevision
         if let known, (try? known.check(request.checksum)) != nil {
             revision = known
         } else {
-            revision = try await ask(request, context)
+            revision = try await lookUp(request, context)
             try revision.check(request.checksum)
         }
-        answers.withLock { [revision] answers in for session in sessions { answers[session, question] = revision } }
+        sessionCache.withLock { [revision] sessionCache in for session in sessions { sessionCache[session, query] = revision } }
         if request.fetchesByCommit, !GitRequest.isCommit(request.ref), !request.ref.isEmpty {
             revision.ref = request.ref.hasPrefix("refs/") ? request.ref : "refs/heads/" + request.ref
         }
@@ -89,7 +89,7 @@ package final class GitSource: Sendable {
         return revision
     }
 
-    private func ask(_ request: GitRequest, _ context: OperationContext) async throws -> GitRevision {
+    private func lookUp(_ request: GitRequest, _ context: OperationContext) async throws -> GitRevision {
         let ref = request.ref.isEmpty || request.pinned != nil ? "HEAD" : request.ref
         let patterns = ref == "HEAD" ? [ref] : [ref, ref + "^{}"]
         let listing = try await store.withScratch { scratch in
@@ -98,8 +98,8 @@ package final class GitSource: Sendable {
                 // No repository that this directory lies in has a say.
                 program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
                 return try await program.forRemote.run(
-                    ["ls-remote", "--symref", GitProgram.remoteName] + patterns, in: scratch,
-                    .question("fetch remote", request.remote))
+                    ["ls-remote", "--symref", GitCLI.remoteName] + patterns, in: scratch,
+                    .query("fetch remote", request.remote))
             }
         }
         if let pinned = request.pinned { return GitRevision(ref: pinned, object: pinned) }
@@ -114,49 +114,49 @@ package final class GitSource: Sendable {
     ) async throws -> GitRevision {
         var revision = try await resolve(request, context: context, sessions: sessions)
         guard !request.skipsSubmodules, !request.makesBundle else { return revision }
-        let place = CommitPlace(remote: request.remote, object: revision.object)
+        let place = CommitLocation(remote: request.remote, object: revision.object)
         guard submodules[place]?.isEmpty != true else { return revision }
         // Without a login there is nothing in the tree but what everybody may read: one fetch serves all.
-        guard try await login(request, context).mark() != GitLogin.nobody else { return revision }
+        guard try await login(request, context).credentialsHash() != GitAuthentication.anonymous else { return revision }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
-        if let known = readers.withLock({ readers in sessions.compactMap { readers[$0, place] }.first }) {
-            revision.readers = known
+        if let known = submoduleScope.withLock({ submoduleScope in sessions.compactMap { submoduleScope[$0, place] }.first }) {
+            revision.submoduleScope = known
             return revision
         }
-        switch try await survey(place, revision, request, context) {
+        switch try await checkSubmodules(place, revision, request, context) {
         case .none: return revision
-        case .readable: revision.readers = "all who may read them"
-        case .unknown: revision.readers = try await login(request, context).mark()
+        case .readable: revision.submoduleScope = "all who may read them"
+        case .unknown: revision.submoduleScope = try await login(request, context).credentialsHash()
         }
-        readers.withLock { [revision] readers in
-            for session in sessions { readers[session, place] = revision.readers }
+        submoduleScope.withLock { [revision] submoduleScope in
+            for session in sessions { submoduleScope[session, place] = revision.submoduleScope }
         }
         return revision
     }
 
-    private func survey(
-        _ place: CommitPlace, _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext
-    ) async throws -> SubmoduleSurvey.Finding {
-        let survey = { @Sendable [store, submodules] in
+    private func checkSubmodules(
+        _ place: CommitLocation, _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext
+    ) async throws -> SubmoduleAccessCheck.Outcome {
+        let checkSubmodules = { @Sendable [store, submodules] in
             try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
                 try await store.withScratch { scratch in
                     try await self.login(request, context).use(in: scratch) { program in
-                        try await SubmoduleSurvey(program: program, scratch: scratch, memory: submodules).run(on: place)
+                        try await SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules).run(on: place)
                     }
                 }
             }
         }
         let isBundle = request.bundle != nil
         if !isBundle {
-            let finding = try await survey()
+            let outcome = try await checkSubmodules()
             // Logins change with each job, or cannot be told apart: nobody could share what is not known of.
-            guard finding == .unknown, submodules[place] == nil else { return finding }
+            guard outcome == .unknown, submodules[place] == nil else { return outcome }
         }
         // The files are needed anyway, and their list is here with them.
         let isListed = try await withObject(revision, request, context) { [submodules] program, repository, _ in
             do {
-                _ = try await submodules.learn(place) {
-                    try await SubmoduleSurvey.submodules(of: place, in: repository, program)
+                _ = try await submodules.load(place) {
+                    try await SubmoduleAccessCheck.submodules(of: place, in: repository, program)
                 }
                 return true
             } catch {
@@ -166,7 +166,7 @@ package final class GitSource: Sendable {
             }
         }
         guard isListed else { return .unknown }
-        return try await survey()
+        return try await checkSubmodules()
     }
 
     /// The commit, and the tag if there is one, as git stores them.
@@ -211,47 +211,47 @@ package final class GitSource: Sendable {
     /// Runs `body` with a repository that has the object, and a directory for itself.
     private func withObject<Value: Sendable>(
         _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext,
-        _ body: @escaping @Sendable (GitProgram, _ repository: String, _ scratch: String) async throws -> Value
+        _ body: @escaping @Sendable (GitCLI, _ repository: String, _ scratch: String) async throws -> Value
     ) async throws -> Value {
         // What a bundle holds says nothing of the remote, and gives no access to what is here of it.
         let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
         return try await store.withScratch { scratch in
             try await login(request, context).use(in: scratch) { [store] program in
                 var program = program
-                let log = GitLog(context: context)
-                program.heard = { log.hear($0) }
-                let teller = program
-                var need = RepositoryStore.Need(
-                    remote: request.remote, kind: kind, isMet: { GitFetch.has(revision.object, in: $0) },
+                let log = GitProgressLogger(context: context)
+                program.onOutput = { log.parse($0) }
+                let loggingProgram = program
+                var need = RepositoryStore.FetchRequest(
+                    remote: request.remote, kind: kind, isPresent: { GitFetch.has(revision.object, in: $0) },
                     fetch: {
                         try await GitFetch(
-                            program: teller, remote: request.remote, object: revision.object, repository: $0
+                            program: loggingProgram, remote: request.remote, object: revision.object, repository: $0
                         ).run()
                     })
                 need.progress = context.progress
                 return try await store.withRepository(for: need, scratch: scratch) {
-                    try await body(teller, $0, scratch)
+                    try await body(loggingProgram, $0, scratch)
                 }
             }
         }
     }
 
-    private func login(_ request: GitRequest, _ context: OperationContext) -> GitLogin {
-        GitLogin(
-            request: request, session: context.session, lender: lender,
+    private func login(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
+        GitAuthentication(
+            request: request, session: context.session, forwardAgent: forwardAgent,
             bundlePath: request.bundle.map { blobPath($0.digest) })
     }
 }
 
 /// Tells a build what git says.
-private final class GitLog: Sendable {
+private final class GitProgressLogger: Sendable {
     private let context: OperationContext
-    private let speech = Mutex(GitSpeech())
+    private let parser = Mutex(GitOutputParser())
 
     init(context: OperationContext) { self.context = context }
 
-    func hear(_ piece: ArraySlice<UInt8>) {
-        for part in speech.withLock({ $0.hear(piece) }) {
+    func parse(_ piece: ArraySlice<UInt8>) {
+        for part in parser.withLock({ $0.parse(piece) }) {
             switch part {
             case .line(let line): context.log(2, Array((line + "\n").utf8))
             case .progress(let name, let current, let total):

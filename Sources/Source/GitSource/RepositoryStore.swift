@@ -15,23 +15,23 @@ package actor RepositoryStore {
     static let patience = Duration.seconds(300)
 
     /// One object of a remote, and how it is brought here.
-    struct Need: Sendable {
+    struct FetchRequest: Sendable {
         var remote: GitRemote
         /// What sets repositories of the same remote apart.
         var kind: String
         /// Whether a repository has the object.
-        var isMet: @Sendable (_ repository: String) -> Bool
+        var isPresent: @Sendable (_ repository: String) -> Bool
         var fetch: @Sendable (_ repository: String) async throws -> Void
         var progress: OperationContext.Progress = { _ in }
     }
 
-    private enum Turn: Sendable {
-        case granted, cancelled, late
+    private enum LockResult: Sendable {
+        case granted, cancelled, timedOut
     }
 
     private struct Waiter {
         var number: UInt64
-        var answer: CheckedContinuation<Turn, Never>
+        var answer: CheckedContinuation<LockResult, Never>
     }
 
     /// What goes on in a repository.
@@ -39,7 +39,7 @@ package actor RepositoryStore {
         var count = 0
         var isFetching = false
         /// Those who want to fetch next.
-        var line: [Waiter] = []
+        var waiters: [Waiter] = []
     }
 
     private let root: String
@@ -69,7 +69,7 @@ package actor RepositoryStore {
 
     /// Runs `body` with a repository that has what is needed; `scratch` is a directory of the caller's.
     nonisolated func withRepository<Value: Sendable>(
-        for need: Need, scratch: String, _ body: @Sendable (String) async throws -> Value
+        for need: FetchRequest, scratch: String, _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
         let name = Self.namePrefix + Digest.of((need.remote.shownURL + "\n" + need.kind).utf8).hex
         await begin(name)
@@ -84,24 +84,24 @@ package actor RepositoryStore {
     }
 
     /// The path of a repository that has what is needed, after it was fetched by this build or by another one.
-    private nonisolated func repository(_ name: String, for need: Need, scratch: String) async throws -> String {
+    private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String {
         let path = "\(root)/repositories/\(name)"
-        guard !need.isMet(path) else { return path }
+        guard !need.isPresent(path) else { return path }
         let reason = "waiting for another build that fetches \(need.remote.shownURL)"
-        switch try await WaitNotice.during(reason, need.progress, { _ in await turn(name) }) {
+        switch try await WaitNotice.during(reason, need.progress, { _ in await lock(name) }) {
         case .cancelled: throw CancellationError()
-        case .late:
+        case .timedOut:
             let own = scratch + "/fetched"
             try await need.fetch(own)
             return own
         case .granted:
             do {
                 try Task.checkCancellation()
-                if !need.isMet(path) { try await need.fetch(path) }
-                await pass(name)
+                if !need.isPresent(path) { try await need.fetch(path) }
+                await unlock(name)
                 return path
             } catch {
-                await pass(name)
+                await unlock(name)
                 throw error
             }
         }
@@ -120,7 +120,7 @@ package actor RepositoryStore {
     // MARK: Fetching in turn
 
     /// Waits until nobody else fetches.
-    private func turn(_ name: String) async -> Turn {
+    private func lock(_ name: String) async -> LockResult {
         guard uses[name]?.isFetching == true else {
             uses[name]?.isFetching = true
             return .granted
@@ -128,35 +128,35 @@ package actor RepositoryStore {
         lastNumber += 1
         let number = lastNumber
         // Cancelled with the end of this scope.
-        async let _: Void = giveUp(number, name)
+        async let _: Void = expire(number, name)
         return await withTaskCancellationHandler {
             await withCheckedContinuation { answer in
                 guard !Task.isCancelled else { return answer.resume(returning: .cancelled) }
-                uses[name]?.line.append(Waiter(number: number, answer: answer))
+                uses[name]?.waiters.append(Waiter(number: number, answer: answer))
             }
         } onCancel: {
-            Task { await self.dismiss(number, name, .cancelled) }
+            Task { await self.removeWaiter(number, name, .cancelled) }
         }
     }
 
-    private func giveUp(_ number: UInt64, _ name: String) async {
+    private func expire(_ number: UInt64, _ name: String) async {
         guard (try? await Task.sleep(for: patience)) != nil else { return }
-        dismiss(number, name, .late)
+        removeWaiter(number, name, .timedOut)
     }
 
     /// Takes a waiter out of line; one that has its turn by now keeps it.
-    private func dismiss(_ number: UInt64, _ name: String, _ answer: Turn) {
-        guard let index = uses[name]?.line.firstIndex(where: { $0.number == number }) else { return }
-        uses[name]?.line.remove(at: index).answer.resume(returning: answer)
+    private func removeWaiter(_ number: UInt64, _ name: String, _ answer: LockResult) {
+        guard let index = uses[name]?.waiters.firstIndex(where: { $0.number == number }) else { return }
+        uses[name]?.waiters.remove(at: index).answer.resume(returning: answer)
     }
 
     /// Lets the next in line fetch.
-    private func pass(_ name: String) {
-        guard uses[name]?.line.isEmpty == false else {
+    private func unlock(_ name: String) {
+        guard uses[name]?.waiters.isEmpty == false else {
             uses[name]?.isFetching = false
             return
         }
-        uses[name]?.line.removeFirst().answer.resume(returning: .granted)
+        uses[name]?.waiters.removeFirst().answer.resume(returning: .granted)
     }
 
     // MARK: The disk account

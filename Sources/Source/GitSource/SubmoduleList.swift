@@ -1,5 +1,5 @@
 /// A commit, and where it can be read.
-struct CommitPlace: Sendable, Hashable {
+struct CommitLocation: Sendable, Hashable {
     var remote: GitRemote
     /// The commit, or a tag of it.
     var object: String
@@ -47,7 +47,7 @@ struct SubmoduleList: Sendable {
     /// The submodules that the commit really has, of what `git ls-tree -r -z` prints of it.
     ///
     /// - Throws: `GitError` for an address that no repository may have, and for a submodule that the list does not name.
-    func places(tree: String, remote: GitRemote) throws(GitError) -> [CommitPlace] {
+    func places(tree: String, remote: GitRemote) throws(GitError) -> [CommitLocation] {
         var commits: [Substring: Substring] = [:]
         for entry in tree.split(separator: "\0") {
             // `160000 commit HASH<tab>PATH`
@@ -57,12 +57,12 @@ struct SubmoduleList: Sendable {
         }
         if let path = Set(commits.keys.map(String.init)).subtracting(addresses.map(\.path)).min() {
             throw .stopped(
-                doing: "read the submodules of", remote: remote.shownURL, why: "their list has no address for \(path)")
+                action: "read the submodules of", remote: remote.shownURL, why: "their list has no address for \(path)")
         }
-        var places: [CommitPlace] = []
+        var places: [CommitLocation] = []
         for (path, url) in addresses {
             guard let commit = commits[path[...]], GitRequest.isCommit(String(commit)) else { continue }
-            places.append(CommitPlace(remote: try remote.submodule(at: url), object: String(commit)))
+            places.append(CommitLocation(remote: try remote.submodule(at: url), object: String(commit)))
         }
         return places
     }

@@ -79,7 +79,7 @@ package final class BlobWriter: Sendable {
         let digest = state.withLock { $0.hasher.finish() }
         if let expected, expected != digest {
             abort()
-            throw .wrongContent(expected: expected, actual: digest)
+            throw .digestMismatch(expected: expected, actual: digest)
         }
         store.checksums.insert(state.withLock { $0.checksum }, for: digest)
         if try store.verify(digest) {

@@ -14,7 +14,7 @@ package final class ContentStore: Sendable {
     let checksums = ChecksumCache()
     let damageObserver = Mutex<(@Sendable (String) -> Void)?>(nil)
     private let ingests = Atomic<UInt64>(0)
-    private let uses = Mutex(BlobUses())
+    private let leases = Mutex(BlobLeases())
 
     /// Opens the store below `root`, makes its directories and removes what a crash left half-written.
     package init(root: String, disk: DiskCalls = .system) throws(ContentStoreError) {
@@ -36,14 +36,14 @@ package final class ContentStore: Sendable {
 
     package func contains(_ digest: Digest) -> Bool {
         // First, so that what is seen here stays.
-        withUses { $0.touch(digest) }
+        withLeases { $0.touch(digest) }
         return access(path(of: digest), F_OK) == 0
     }
 
-    func withUses<Value, Failure: Error>(
-        _ body: (inout BlobUses) throws(Failure) -> Value
+    func withLeases<Value, Failure: Error>(
+        _ body: (inout BlobLeases) throws(Failure) -> Value
     ) throws(Failure) -> Value {
-        try uses.withLock { (uses) throws(Failure) in try body(&uses) }
+        try leases.withLock { (leases) throws(Failure) in try body(&leases) }
     }
 
     /// Length in bytes.
@@ -77,7 +77,7 @@ package final class ContentStore: Sendable {
 
     /// Opens a blob for reading; it can be read to its end even if it is deleted meanwhile.
     package func reader(of digest: Digest) throws(ContentStoreError) -> BlobReader {
-        withUses { $0.touch(digest) }
+        withLeases { $0.touch(digest) }
         return try BlobReader(path: path(of: digest), digest: digest)
     }
 
@@ -122,7 +122,7 @@ package final class ContentStore: Sendable {
     /// Moves a verified, synced file into place and makes the name durable.
     func adopt(_ file: String, as digest: Digest) throws(ContentStoreError) {
         let target = path(of: digest)
-        withUses { $0.touch(digest) }
+        withLeases { $0.touch(digest) }
         // A second writer of the same blob replaces equal bytes: readers of the first keep their inode.
         guard disk.rename(file, target) == 0 else { throw .last("rename", target) }
         let directory: FileDescriptor

@@ -6,7 +6,7 @@ package import OCI
 package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
     case notFound(Digest)
     /// The bytes are not those that were announced.
-    case wrongContent(expected: Digest, actual: Digest)
+    case digestMismatch(expected: Digest, actual: Digest)
     case tooLarge(Digest, size: Int64, maximum: Int64)
     case diskFull(path: String)
     /// A system call failed: which, on what, with which `errno`.
@@ -15,7 +15,7 @@ package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
     package var description: String {
         switch self {
         case .notFound(let digest): "blob \(digest) is not in the content store"
-        case .wrongContent(let expected, let actual):
+        case .digestMismatch(let expected, let actual):
             "the bytes received have digest \(actual), not \(expected): they were damaged or forged on the way"
         case .tooLarge(let digest, let size, let maximum):
             "blob \(digest) has \(size) bytes, more than the \(maximum) that are read at once"

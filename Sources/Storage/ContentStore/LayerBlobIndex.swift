@@ -39,7 +39,7 @@ package final class LayerBlobIndex: Sendable {
         read("imported/" + chainID.hex)
     }
 
-    package func remember(_ layer: LayerDescriptor, forChainID chainID: Digest) throws {
+    package func record(_ layer: LayerDescriptor, forChainID chainID: Digest) throws {
         try write(layer, to: "imported/" + chainID.hex)
     }
 
@@ -50,21 +50,21 @@ package final class LayerBlobIndex: Sendable {
         read(Self.name(layer, compression, epoch))
     }
 
-    package func remember(
+    package func record(
         _ packed: Packed, for layer: Digest, _ compression: LayerCompression, epoch: Int64? = nil
     ) throws {
         try write(packed, to: Self.name(layer, compression, epoch))
     }
 
     /// Drops what is remembered of layers that are gone.
-    package func forgetLayers(unless isThere: (Digest) -> Bool) {
+    package func prune(unless exists: (Digest) -> Bool) {
         for name in DirectoryListing.names(directory + "/packed") ?? [] {
-            if let layer = Digest(hex: name.prefix(2 * Digest.byteCount)), isThere(layer) { continue }
+            if let layer = Digest(hex: name.prefix(2 * Digest.byteCount)), exists(layer) { continue }
             unlink(directory + "/packed/" + name)
         }
         for name in DirectoryListing.names(directory + "/imported") ?? [] {
             let entry: LayerDescriptor? = read("imported/" + name)
-            if let entry, isThere(entry.id) { continue }
+            if let entry, exists(entry.id) { continue }
             unlink(directory + "/imported/" + name)
         }
     }

@@ -12,7 +12,7 @@ package struct ImageDifference: Sendable {
         package var files: [LayerFiles.Path: LayerFiles.Change]
 
         /// Whether more than times differ.
-        package var isReal: Bool { files.values.contains { $0 != .time } }
+        package var differsBeyondTimestamps: Bool { files.values.contains { $0 != .time } }
 
         package init(index: Int, step: String, files: [LayerFiles.Path: LayerFiles.Change]) {
             self.index = index
@@ -28,7 +28,7 @@ package struct ImageDifference: Sendable {
 
     /// Whether both images have the same files and settings, times aside.
     package var isReproduced: Bool {
-        layerCounts.first == layerCounts.now && settings.isEmpty && !layers.contains(where: \.isReal)
+        layerCounts.first == layerCounts.now && settings.isEmpty && !layers.contains(where: \.differsBeyondTimestamps)
     }
 
     package init(layerCounts: (first: Int, now: Int), settings: [String] = [], layers: [Layer] = []) {
@@ -61,7 +61,7 @@ package struct ImageDifference: Sendable {
         }
     }
 
-    private static let passing: Set<String> = ["created", "history", "rootfs"]
+    private static let ignoredFields: Set<String> = ["created", "history", "rootfs"]
 
     static func settings(of first: [UInt8], and now: [UInt8]) -> [String] {
         func text(_ value: Any) -> Data? {
@@ -71,7 +71,7 @@ package struct ImageDifference: Sendable {
             var all = (try? JSONSerialization.jsonObject(with: Data(bytes))) as? [String: Any] ?? [:]
             let run = all.removeValue(forKey: "config") as? [String: Any] ?? [:]
             // BuildKit keeps caches and its own notes there.
-            var members = all.filter { !passing.contains($0.key) && !$0.key.hasPrefix("moby.buildkit.") }
+            var members = all.filter { !ignoredFields.contains($0.key) && !$0.key.hasPrefix("moby.buildkit.") }
                 .mapValues(text)
             for (key, value) in run { members["config." + key] = text(value) }
             return members

@@ -84,10 +84,10 @@ package struct LayoutStore: ImageStore {
         defer { try? file.close() }
         let bytes = [UInt8](try file.read(upToCount: bytesMax + 1) ?? Data())
         guard bytes.count <= bytesMax else {
-            throw StoredImageError.broken(digest, "it has more than the \(bytesMax) bytes allowed")
+            throw StoredImageError.corrupt(digest, "it has more than the \(bytesMax) bytes allowed")
         }
         guard Digest.of(bytes) == digest else {
-            throw StoredImageError.broken(digest, "its content has another digest")
+            throw StoredImageError.corrupt(digest, "its content has another digest")
         }
         return bytes
     }

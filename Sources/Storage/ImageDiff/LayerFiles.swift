@@ -54,7 +54,7 @@ package struct LayerFiles: Sendable {
     /// - Throws: `StoredImageError` for an archive that is broken, or too large to be compared.
     package init(archive path: String, expecting expected: Digest) throws {
         do { try read(path, expected) } catch let error as ArchiveError {
-            throw StoredImageError.broken(expected, "\(error)")
+            throw StoredImageError.corrupt(expected, "\(error)")
         }
     }
 
@@ -69,7 +69,7 @@ package struct LayerFiles: Sendable {
             let path = Path([UInt8(ascii: "/")] + name)
             // Links between two of one name keep the first one's content.
             if let first = files[path], first.kind != entry.kind.rawValue || entry.kind != .directory {
-                throw StoredImageError.broken(expected, "it has the file \(path) twice")
+                throw StoredImageError.corrupt(expected, "it has the file \(path) twice")
             }
             contentBytes += min(entry.size, Self.contentBytesMax + 1)
             metadataBytes += entry.name.count + entry.linkName.count
@@ -77,7 +77,7 @@ package struct LayerFiles: Sendable {
             guard files.count < Self.filesMax, contentBytes <= Self.contentBytesMax,
                 metadataBytes <= Self.metadataBytesMax
             else {
-                throw StoredImageError.broken(
+                throw StoredImageError.corrupt(
                     expected,
                     "it has more than the \(Self.filesMax) files, \(Self.contentBytesMax >> 30) GiB of content or "
                         + "\(Self.metadataBytesMax >> 30) GiB of names and attributes that are compared")
@@ -86,7 +86,7 @@ package struct LayerFiles: Sendable {
         }
         let actual = try stream.digest()
         guard actual == expected else {
-            throw StoredImageError.broken(expected, "its content has the digest \(actual)")
+            throw StoredImageError.corrupt(expected, "its content has the digest \(actual)")
         }
     }
 

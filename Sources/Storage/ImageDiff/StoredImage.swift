@@ -44,7 +44,7 @@ package struct StoredImage: Sendable {
         platform = configuration.platform
         layers = manifest.layers
         guard layers.count == configuration.rootfs.diffIDs.count else {
-            throw StoredImageError.broken(entry, "it has \(layers.count) layers, and digests of others")
+            throw StoredImageError.corrupt(entry, "it has \(layers.count) layers, and digests of others")
         }
         self.store = store
         provenance = try await Self.provenance(statements, in: store)
@@ -69,7 +69,7 @@ package struct StoredImage: Sendable {
 
     private static func decode<Value: Decodable>(_ text: [UInt8], _ digest: Digest, _ what: String) throws -> Value {
         do { return try JSONDecoder().decode(Value.self, from: Data(text)) } catch {
-            throw StoredImageError.broken(digest, "it is not \(what)")
+            throw StoredImageError.corrupt(digest, "it is not \(what)")
         }
     }
 
@@ -86,7 +86,7 @@ package struct StoredImage: Sendable {
 /// Why an image cannot be read.
 package enum StoredImageError: Error, Hashable, CustomStringConvertible {
     case noPlatform(Platform, [String])
-    case broken(Digest, String)
+    case corrupt(Digest, String)
     case missing(Digest)
     case noImage(String)
     case noArchive(String, String)
@@ -96,7 +96,7 @@ package enum StoredImageError: Error, Hashable, CustomStringConvertible {
         switch self {
         case .noPlatform(let platform, let others):
             "it has no image for \(platform), only for \(others.joined(separator: ", ")): choose one with --platform"
-        case .broken(let digest, let why): "its part \(digest) is broken: \(why)"
+        case .corrupt(let digest, let why): "its part \(digest) is broken: \(why)"
         case .missing(let digest): "its part \(digest) is missing"
         case .noProvenance:
             "it has no provenance, which says how it was built: build it with --provenance=mode=max"

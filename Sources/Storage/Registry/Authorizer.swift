@@ -67,11 +67,11 @@ actor Authorizer {
 
     /// The header for the next attempt after a 401 or 403; nil when no method is left that is not in `tried`.
     func grant(
-        for target: Target, after answer: HTTPAnswer, to rejected: Grant?, tried: inout Set<Method>
+        for target: Target, after response: HTTPAnswer, to rejected: Grant?, tried: inout Set<Method>
     ) async throws -> Grant? {
-        let challenges = answer.values(of: "WWW-Authenticate").flatMap(AuthChallenge.parse)
+        let challenges = response.values(of: "WWW-Authenticate").flatMap(AuthChallenge.parse)
         var candidates: [Method] = []
-        if answer.status == 403 {
+        if response.status == 403 {
             // The client may have other credentials for these scopes than for the host.
             if case .nodeToken(let request) = rejected?.method { candidates = [.clientToken(request)] }
         } else if let bearer = challenges.first(where: { $0.scheme == "bearer" && $0.parameters["realm"] != nil }) {
@@ -137,12 +137,12 @@ actor Authorizer {
         let token: RegistryToken?
         switch method {
         case .basic:
-            guard let login = try await credentials.login(forHost: target.endpoint.host), !login.username.isEmpty
+            guard let login = try await credentials.credentials(forHost: target.endpoint.host), !login.username.isEmpty
             else { return nil }
             return Grant(header: login.basicAuthorization, method: method)
         case .nodeToken(let request):
             token = try await TokenServer(request: request, target: target, transport: transport)
-                .token(for: credentials.login(forHost: request.host))
+                .token(for: credentials.credentials(forHost: request.host))
         case .clientToken(let request):
             guard target.endpoint.maySendCredentials(to: request.realm) else { return nil }
             token = try await credentials.token(for: request)

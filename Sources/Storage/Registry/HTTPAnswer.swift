@@ -41,15 +41,15 @@ extension HTTPAnswer {
             case 404: .notFound
             default: .refused
             }
-        var error = RegistryError(kind, subject: subject, host: host, status: status, detail: await words() ?? reason)
+        var error = RegistryError(kind, subject: subject, host: host, status: status, detail: await errorMessage() ?? reason)
         error.cause = retryReason
         return error
     }
 
-    private func words() async -> String? {
+    private func errorMessage() async -> String? {
         guard let bytes = try? await bytes(upTo: Self.errorBytesMax) else { return nil }
-        if let answer = try? JSONDecoder().decode(ErrorAnswer.self, from: Data(bytes)) {
-            let texts = answer.errors.map { error in
+        if let response = try? JSONDecoder().decode(ErrorResponse.self, from: Data(bytes)) {
+            let texts = response.errors.map { error in
                 [error.code?.lowercased().replacing("_", with: " "), error.message].compactMap(\.self)
                     .filter { !$0.isEmpty }.joined(separator: ": ")
             }
@@ -63,7 +63,7 @@ extension HTTPAnswer {
 }
 
 /// Error body of the distribution-spec ("Error Codes").
-private struct ErrorAnswer: Decodable {
+private struct ErrorResponse: Decodable {
     var errors: [Entry]
 
     struct Entry: Decodable {

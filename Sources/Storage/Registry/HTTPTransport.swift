@@ -30,11 +30,11 @@ final class HTTPTransport: Sendable {
             // A connection that broke after the handshake shows that the server has TLS.
             if isFallback, failures.contains(where: { $0.kind == .broken }) { break }
             do {
-                let answer = try await client.send(variants[index])
+                let response = try await client.send(variants[index])
                 // A TLS port answers plain HTTP with 400.
-                if isFallback, answer.status == 400, !failures.isEmpty { break }
+                if isFallback, response.status == 400, !failures.isEmpty { break }
                 if variants.count > 1 { preferredVariants.withLock { $0[host] = index } }
-                return answer
+                return response
             } catch let failure as HTTPFailure {
                 failures.append(failure)
                 if failure.kind == .silent || failure.kind == .request { break }
@@ -49,7 +49,7 @@ final class HTTPTransport: Sendable {
         let kind: RegistryError.Kind =
             switch failure.kind {
             case .connect, .broken: .unreachable
-            case .silent: .silent
+            case .silent: .timedOut
             case .tls: .tls
             case .request: .invalid
             }

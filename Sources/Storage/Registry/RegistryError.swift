@@ -13,7 +13,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         /// No connection, or it broke.
         case unreachable
         /// It accepted the connection, and then said nothing for as long as is allowed.
-        case silent
+        case timedOut
         /// TLS could not be agreed on.
         case tls
         /// Its answer broke the protocol or its bytes do not match their digest.
@@ -30,7 +30,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     /// The registry's own words, or what broke.
     package var detail: String
     /// Why mirrors that were asked before did not do it either, each with its host.
-    package var mirrorFaults: [String] = []
+    package var mirrorErrors: [String] = []
     /// Why the request may succeed later; nil when it would fail again.
     var cause: RetryReason?
 
@@ -43,9 +43,9 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     }
 
     /// Whether the same request may work a little later.
-    package var isPassing: Bool {
+    package var isTransient: Bool {
         switch kind {
-        case .unreachable, .silent: true
+        case .unreachable, .timedOut: true
         case .refused: status.map { $0 == 408 || $0 == 429 || $0 >= 500 } ?? false
         case .notFound, .unauthorized, .denied, .tls, .invalid: false
         }
@@ -54,19 +54,19 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     package var description: String { "\(subject): \(reason)" }
 
     /// The description without what was asked for, for callers that name it themselves.
-    package var reason: String { ownReason + mirrorFaults.map { "; its mirror: " + $0 }.joined() }
+    package var reason: String { ownReason + mirrorErrors.map { "; its mirror: " + $0 }.joined() }
 
     private var ownReason: String {
         switch kind {
-        case .notFound: "not found (\(answer))"
+        case .notFound: "not found (\(response))"
         case .unauthorized:
-            "\(host) wants a login (\(answer)); run \"docker login \(host)\" where the build is started, "
+            "\(host) wants a login (\(response)); run \"docker login \(host)\" where the build is started, "
                 + "or check that the repository exists"
         case .denied:
-            "\(host) refuses access (\(answer)); the account needs permission for this repository"
+            "\(host) refuses access (\(response)); the account needs permission for this repository"
         case .unreachable:
             "cannot reach \(host): \(detail); check the host name, the port and that the registry runs"
-        case .silent:
+        case .timedOut:
             "\(host) does not answer: \(detail); check the registry, name a mirror of it, "
                 + "or raise the timeouts under [http-client]"
         case .tls:
@@ -74,11 +74,11 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
                 + "with a private certificate set ca or insecure = true under [registry.\"\(host)\"], "
                 + "and keypair if it requires a client certificate"
         case .invalid: "\(host) sent a wrong answer: \(detail)"
-        case .refused: "\(host) failed (\(answer))"
+        case .refused: "\(host) failed (\(response))"
         }
     }
 
-    private var answer: String {
+    private var response: String {
         let code = status.map { "\(host) answered \($0)" } ?? host
         return detail.isEmpty ? code : code + ": " + detail
     }

@@ -27,11 +27,11 @@ extension Repository {
     ) async throws {
         let transfer = BlobTransfer(descriptor: descriptor, piece: piece)
         do {
-            try await pulling(progress: { await transfer.received }) { [self] endpoint in
+            try await withPullEndpoints(progress: { await transfer.received }) { [self] endpoint in
                 try await download(descriptor, from: endpoint, into: transfer)
             }
         } catch let error as RegistryError where error.kind == .notFound && descriptor.urls?.isEmpty == false {
-            try await downloadElsewhere(descriptor, into: transfer, instead: error)
+            try await downloadFromURLs(descriptor, into: transfer, instead: error)
         }
     }
 
@@ -40,7 +40,7 @@ extension Repository {
 
     /// Reads a blob that the registry may not distribute from where its descriptor says (OCI image-spec,
     /// "Descriptors"), without any login.
-    private func downloadElsewhere(
+    private func downloadFromURLs(
         _ descriptor: Descriptor, into transfer: BlobTransfer, instead error: RegistryError
     ) async throws {
         var failure = error
@@ -74,78 +74,78 @@ extension Repository {
         let source = BlobTransfer.Source(
             url: endpoint.url(repository: reference.repository, path: path), host: endpoint.host,
             isLast: endpoint.mirrors == nil)
-        func get(waitsLong: Bool) async throws {
+        func get(usesBlobTimeout: Bool) async throws {
             try await receive(descriptor, into: transfer, from: source) { subject, headers in
                 try await send(
                     "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject, headers: headers,
-                    transfersBlob: waitsLong)
+                    transfersBlob: usesBlobTimeout)
             }
         }
         do {
-            try await get(waitsLong: source.isLast)
-        } catch let error as RegistryError where error.kind == .silent && !source.isLast {
+            try await get(usesBlobTimeout: source.isLast)
+        } catch let error as RegistryError where error.kind == .timedOut && !source.isLast {
             // A mirror gets the long timeout only if it responds at all: then it is still fetching the blob.
             let ping = HTTPRequest(url: endpoint.origin + "/v2/")
             _ = try await transport.exchange(ping, endpoint: endpoint, host: endpoint.host, subject: error.subject)
-            try await get(waitsLong: true)
+            try await get(usesBlobTimeout: true)
         }
     }
 
     /// Takes what is missing of a blob from the answer to `ask`.
     private func receive(
         _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source,
-        _ ask: (_ subject: String, _ headers: [(String, String)]) async throws -> HTTPAnswer
+        _ send: (_ subject: String, _ headers: [(String, String)]) async throws -> HTTPAnswer
     ) async throws {
-        if let fault = wrongBlobs.withLock({ $0[source.url] }) { throw fault }
+        if let error = corruptBlobs.withLock({ $0[source.url] }) { throw error }
         let subject = reference.name + "@" + descriptor.digest.description
         let start = await transfer.received
         if start == 0 || start < descriptor.size {
             let range = start > 0 ? [("Range", "bytes=\(start)-")] : []  // RFC 9110 §14.2
-            let answer = try await ask(subject, range)
+            let response = try await send(subject, range)
             let skip: Int64
-            switch answer.status {
+            switch response.status {
             case 200: skip = start
             case 206 where start > 0: skip = 0
-            default: throw await answer.error(subject: subject, host: source.host)
+            default: throw await response.error(subject: subject, host: source.host)
             }
             await transfer.begin(source)
             do {
                 var left = skip
-                for try await piece in answer.body {
+                for try await piece in response.body {
                     let drop = min(left, Int64(piece.count))
                     left -= drop
-                    try await transfer.take(drop == 0 ? piece : Array(piece.dropFirst(Int(drop))))
+                    try await transfer.append(drop == 0 ? piece : Array(piece.dropFirst(Int(drop))))
                 }
             } catch let failure as BlobTransfer.ReceiverFailure {
                 throw failure.cause
-            } catch let wrong as BlobTransfer.WrongBytes {
-                throw blame(wrong, subject: subject, last: source)
+            } catch let mismatch as BlobTransfer.ContentMismatch {
+                throw excludeSource(mismatch, subject: subject, last: source)
             } catch {
                 throw HTTPTransport.mapped(error, subject: subject, host: source.host)
             }
         }
-        do { try await transfer.finish(subject: subject, source) } catch let wrong as BlobTransfer.WrongBytes {
-            throw blame(wrong, subject: subject, last: source)
+        do { try await transfer.finish(subject: subject, source) } catch let mismatch as BlobTransfer.ContentMismatch {
+            throw excludeSource(mismatch, subject: subject, last: source)
         }
     }
 
     /// Notes who gave wrong bytes, so that he is not asked for them again.
     ///
     /// Of several that gave parts, the first is passed over: if another one is at fault, he gives all of it next.
-    private func blame(
-        _ wrong: BlobTransfer.WrongBytes, subject: String, last: BlobTransfer.Source
+    private func excludeSource(
+        _ mismatch: BlobTransfer.ContentMismatch, subject: String, last: BlobTransfer.Source
     ) -> any Error {
-        let suspect = wrong.sources.first { !$0.isLast } ?? last
-        let others = wrong.sources.filter { $0 != suspect }.map(\.host).joined(separator: ", ")
-        let fault = RegistryError(
+        let suspect = mismatch.sources.first { !$0.isLast } ?? last
+        let others = mismatch.sources.filter { $0 != suspect }.map(\.host).joined(separator: ", ")
+        let error = RegistryError(
             .invalid, subject: subject, host: suspect.host,
-            detail: wrong.what + (others.isEmpty ? "" : "; parts of it came from \(others)"))
-        guard !suspect.isLast else { return fault }
-        wrongBlobs.withLock { $0[suspect.url] = fault }
+            detail: mismatch.what + (others.isEmpty ? "" : "; parts of it came from \(others)"))
+        guard !suspect.isLast else { return error }
+        corruptBlobs.withLock { $0[suspect.url] = error }
         logger.warning(
             "a mirror sent wrong bytes for a blob; reading it from elsewhere",
-            metadata: ["mirror": "\(suspect.host)", "error": "\(fault)"])
-        return BlobRestart(cause: fault)
+            metadata: ["mirror": "\(suspect.host)", "error": "\(error)"])
+        return BlobRestart(cause: error)
     }
 }
 
@@ -166,7 +166,7 @@ private actor BlobTransfer {
     }
 
     /// What came is not the blob.
-    struct WrongBytes: Error {
+    struct ContentMismatch: Error {
         var what: String
         /// Who gave bytes, in order.
         var sources: [Source]
@@ -187,11 +187,11 @@ private actor BlobTransfer {
     /// What is taken from now on comes from there.
     func begin(_ source: Source) { self.source = source }
 
-    func take(_ bytes: [UInt8]) async throws {
+    func append(_ bytes: [UInt8]) async throws {
         guard !bytes.isEmpty else { return }
         if let source, sources.last != source { sources.append(source) }
         guard received + Int64(bytes.count) <= descriptor.size else {
-            throw WrongBytes(
+            throw ContentMismatch(
                 what: "the blob is longer than the \(descriptor.size) bytes of its descriptor", sources: sources)
         }
         received += Int64(bytes.count)
@@ -210,7 +210,7 @@ private actor BlobTransfer {
         }
         let actual = hasher.finish()
         guard actual == descriptor.digest else {
-            throw WrongBytes(what: "the blob has digest \(actual), not \(descriptor.digest)", sources: sources)
+            throw ContentMismatch(what: "the blob has digest \(actual), not \(descriptor.digest)", sources: sources)
         }
     }
 }

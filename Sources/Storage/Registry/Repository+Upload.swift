@@ -4,7 +4,7 @@ package import OCI
 extension Repository {
     /// How a blob came to be in the registry.
     package enum UploadOutcome: Sendable, Hashable {
-        case alreadyThere
+        case alreadyExists
         /// Linked from another repository of the same registry, without bytes.
         case mounted
         case uploaded
@@ -23,25 +23,25 @@ extension Repository {
         let subject = reference.name + "@" + descriptor.digest.description
         return try await retrying { [self] in
             if try await unlessDenied({ try await has(descriptor.digest, subject: subject) }) == true {
-                return .alreadyThere
+                return .alreadyExists
             }
             var started: HTTPAnswer?
             for other in mountSources where other != reference.repository && started == nil {
-                let query = "?mount=" + descriptor.digest.description + "&from=" + URLText.queryEscaped(other)
-                let answer = try await unlessDenied {
+                let query = "?mount=" + descriptor.digest.description + "&from=" + RegistryURL.queryEscaped(other)
+                let response = try await unlessDenied {
                     try await startUpload(query, scopes: pushScopes + ["repository:\(other):pull"], subject: subject)
                 }
-                if answer?.status == 201 { return .mounted }
-                if answer?.status == 202, answer?.header("Location") != nil { started = answer }
+                if response?.status == 201 { return .mounted }
+                if response?.status == 202, response?.header("Location") != nil { started = response }
             }
-            let answer =
+            let response =
                 if let started { started } else { try await startUpload("", scopes: pushScopes, subject: subject) }
-            if answer.status == 201 { return .alreadyThere }
-            guard (200..<300).contains(answer.status), let location = answer.header("Location") else {
-                throw await answer.error(subject: subject, host: pushEndpoint.host)
+            if response.status == 201 { return .alreadyExists }
+            guard (200..<300).contains(response.status), let location = response.header("Location") else {
+                throw await response.error(subject: subject, host: pushEndpoint.host)
             }
-            await answer.discard()
-            let url = URLText.absolute(location, origin: HTTPAddress(answer.url)?.origin ?? pushEndpoint.origin)
+            await response.discard()
+            let url = RegistryURL.absolute(location, origin: HTTPAddress(response.url)?.origin ?? pushEndpoint.origin)
             try await put(descriptor, source(), at: url, subject: subject, progress: progress)
             return .uploaded
         }
@@ -72,16 +72,16 @@ extension Repository {
                 headers: [("Accept", Self.manifestTypes)])
             if existing.retryReason != nil { throw await existing.error(subject: subject, host: endpoint.host) }
             if existing.isOK, existing.header("Docker-Content-Digest") == Digest.of(bytes).description { return }
-            let answer = try await send(
+            let response = try await send(
                 "PUT", "manifests/" + name, endpoint: endpoint, scopes: pushScopes, subject: subject,
                 headers: [("Content-Type", mediaType)], body: HTTPBody(bytes), transfersBlob: true)
-            guard (200..<300).contains(answer.status) else {
-                throw await answer.error(subject: subject, host: endpoint.host)
+            guard (200..<300).contains(response.status) else {
+                throw await response.error(subject: subject, host: endpoint.host)
             }
-            let actual = answer.header("Docker-Content-Digest").flatMap { Digest($0) }
-            await answer.discard()
+            let actual = response.header("Docker-Content-Digest").flatMap { Digest($0) }
+            await response.discard()
             guard actual == nil || actual == Digest.of(bytes) else {
-                throw wrongDigest(
+                throw digestMismatch(
                     actual ?? Digest.of([]), wanted: Digest.of(bytes), endpoint: endpoint, subject: subject)
             }
         }
@@ -95,12 +95,12 @@ extension Repository {
     private var pushScopes: [String] { ["repository:\(reference.repository):pull,push"] }
 
     private func has(_ digest: Digest, subject: String) async throws -> Bool {
-        let answer = try await send(
+        let response = try await send(
             "HEAD", "blobs/" + digest.description, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
-        switch answer.status {
+        switch response.status {
         case 200: return true
         case 404: return false
-        default: throw await answer.error(subject: subject, host: pushEndpoint.host)
+        default: throw await response.error(subject: subject, host: pushEndpoint.host)
         }
     }
 
@@ -109,7 +109,7 @@ extension Repository {
         _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let url = URLText.adding(query: "digest=" + URLText.queryEscaped(descriptor.digest.description), to: location)
+        let url = RegistryURL.adding(query: "digest=" + RegistryURL.queryEscaped(descriptor.digest.description), to: location)
         let body = HTTPBody(size: descriptor.size) { offset, count in
             let bytes = try source.read(offset, count)
             progress(offset + Int64(bytes.count))
@@ -118,11 +118,11 @@ extension Repository {
         var request = HTTPRequest("PUT", url: url, body: body)
         request.set("Content-Type", "application/octet-stream")
         request.transfersBlob = true
-        let answer = try await send(request, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
-        guard (200..<300).contains(answer.status) else {
-            throw await answer.error(subject: subject, host: pushEndpoint.host)
+        let response = try await send(request, endpoint: pushEndpoint, scopes: pushScopes, subject: subject)
+        guard (200..<300).contains(response.status) else {
+            throw await response.error(subject: subject, host: pushEndpoint.host)
         }
-        await answer.discard()
+        await response.discard()
     }
 }
 

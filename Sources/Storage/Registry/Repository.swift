@@ -18,7 +18,7 @@ package final class Repository: Sendable {
     let pullEndpoints: [RegistryEndpoint]
     let pushEndpoint: RegistryEndpoint
     /// What was wrong with a blob at an address, by the address: at most one for each blob and mirror.
-    let wrongBlobs = Mutex<[String: RegistryError]>([:])
+    let corruptBlobs = Mutex<[String: RegistryError]>([:])
     let logger: Logger
 
     init(
@@ -37,21 +37,21 @@ package final class Repository: Sendable {
     /// What the reference's tag or digest is now: one round trip, no body.
     package func resolve() async throws -> Descriptor {
         let subject = reference.description
-        return try await pulling { [self] endpoint in
-            let answer = try await send(
+        return try await withPullEndpoints { [self] endpoint in
+            let response = try await send(
                 "HEAD", "manifests/" + manifestName, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
                 headers: [("Accept", Self.manifestTypes)])
-            if answer.isOK, let digest = answer.header("Docker-Content-Digest").flatMap({ Digest($0) }),
-                let size = answer.contentLength, let type = answer.header("Content-Type")
+            if response.isOK, let digest = response.header("Docker-Content-Digest").flatMap({ Digest($0) }),
+                let size = response.contentLength, let type = response.header("Content-Type")
             {
                 guard reference.digest == nil || reference.digest == digest else {
-                    throw wrongDigest(digest, wanted: reference.digest, endpoint: endpoint, subject: subject)
+                    throw digestMismatch(digest, wanted: reference.digest, endpoint: endpoint, subject: subject)
                 }
                 return Descriptor(mediaType: Self.withoutParameters(type), digest: digest, size: size)
             }
             // Only the response to a GET has a body that explains a 403.
-            if !answer.isOK, answer.status != 405, answer.status != 403 {
-                throw await answer.error(subject: subject, host: endpoint.host)
+            if !response.isOK, response.status != 405, response.status != 403 {
+                throw await response.error(subject: subject, host: endpoint.host)
             }
             return try await manifest(manifestName, expecting: reference.digest, at: endpoint).descriptor
         }
@@ -59,7 +59,7 @@ package final class Repository: Sendable {
 
     /// The manifest or index with that digest, verified.
     package func manifest(_ digest: Digest) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
-        try await pulling { [self] endpoint in
+        try await withPullEndpoints { [self] endpoint in
             try await manifest(digest.description, expecting: digest, at: endpoint)
         }
     }
@@ -68,28 +68,28 @@ package final class Repository: Sendable {
         _ name: String, expecting digest: Digest?, at endpoint: RegistryEndpoint
     ) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
         let subject = digest.map { reference.name + "@" + $0.description } ?? reference.description
-        let answer = try await send(
+        let response = try await send(
             "GET", "manifests/" + name, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
             headers: [("Accept", Self.manifestTypes)])
-        guard answer.isOK else { throw await answer.error(subject: subject, host: endpoint.host) }
-        let bytes = try await answer.body(bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
+        guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
+        let bytes = try await response.body(bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
         let actual = Digest.of(bytes)
         guard digest == nil || digest == actual else {
-            throw wrongDigest(actual, wanted: digest, endpoint: endpoint, subject: subject)
+            throw digestMismatch(actual, wanted: digest, endpoint: endpoint, subject: subject)
         }
-        let type = answer.header("Content-Type").map(Self.withoutParameters) ?? MediaType.ociManifest
+        let type = response.header("Content-Type").map(Self.withoutParameters) ?? MediaType.ociManifest
         return (Descriptor(mediaType: type, digest: actual, size: Int64(bytes.count)), bytes)
     }
 
     /// What the registry says of a blob: one round trip, no body.
     package func blob(_ digest: Digest) async throws -> Descriptor {
         let subject = reference.name + "@" + digest.description
-        return try await pulling { [self] endpoint in
-            let answer = try await send(
+        return try await withPullEndpoints { [self] endpoint in
+            let response = try await send(
                 "HEAD", "blobs/" + digest.description, endpoint: endpoint, scopes: pullScopes(endpoint),
                 subject: subject)
-            guard answer.isOK else { throw await answer.error(subject: subject, host: endpoint.host) }
-            guard let size = answer.contentLength else {
+            guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
+            guard let size = response.contentLength else {
                 throw RegistryError(.invalid, subject: subject, host: endpoint.host, detail: "a blob without a length")
             }
             return Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
@@ -99,15 +99,15 @@ package final class Repository: Sendable {
     /// A small blob whole, verified; throws when it is longer than `bytesMax`.
     package func readBlob(_ descriptor: Descriptor, bytesMax: Int = configBytesMax) async throws -> [UInt8] {
         let subject = reference.name + "@" + descriptor.digest.description
-        return try await pulling { [self] endpoint in
-            let answer = try await send(
+        return try await withPullEndpoints { [self] endpoint in
+            let response = try await send(
                 "GET", "blobs/" + descriptor.digest.description, endpoint: endpoint, scopes: pullScopes(endpoint),
                 subject: subject)
-            guard answer.isOK else { throw await answer.error(subject: subject, host: endpoint.host) }
-            let bytes = try await answer.body(bytesMax: bytesMax, subject: subject, host: endpoint.host)
+            guard response.isOK else { throw await response.error(subject: subject, host: endpoint.host) }
+            let bytes = try await response.body(bytesMax: bytesMax, subject: subject, host: endpoint.host)
             let actual = Digest.of(bytes)
             guard actual == descriptor.digest else {
-                throw wrongDigest(actual, wanted: descriptor.digest, endpoint: endpoint, subject: subject)
+                throw digestMismatch(actual, wanted: descriptor.digest, endpoint: endpoint, subject: subject)
             }
             return bytes
         }
@@ -132,22 +132,22 @@ package final class Repository: Sendable {
     /// Runs `body` with each endpoint in turn until one succeeds.
     ///
     /// - Throws: the registry's own error, with what its mirrors said before, unless they just lack the thing.
-    func pulling<Result: Sendable>(
+    func withPullEndpoints<Result: Sendable>(
         progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable (RegistryEndpoint) async throws -> Result
     ) async throws -> Result {
-        var mirrorFaults: [RegistryError] = []
+        var mirrorErrors: [RegistryError] = []
         for endpoint in pullEndpoints.dropLast() {
             do {
                 return try await body(endpoint)
             } catch let error as RegistryError {
                 logger.debug("mirror skipped", metadata: ["mirror": "\(endpoint.host)", "error": "\(error)"])
-                if error.kind != .notFound { mirrorFaults.append(error) }
+                if error.kind != .notFound { mirrorErrors.append(error) }
             }
         }
         do {
             return try await retrying(progress: progress) { [self] in try await body(pushEndpoint) }
         } catch var error as RegistryError {
-            error.mirrorFaults = mirrorFaults.map(\.reason)
+            error.mirrorErrors = mirrorErrors.map(\.reason)
             throw error
         }
     }
@@ -194,14 +194,14 @@ package final class Repository: Sendable {
             let host = HTTPAddress(request.url)?.authority ?? endpoint.host
             let target = Authorizer.Target(
                 endpoint: endpoint.redirected(to: host, in: configuration), scopes: scopes, subject: subject)
-            let answer = try await authenticating(request, for: target)
+            let response = try await authenticating(request, for: target)
             do {
-                guard let next = try request.redirected(by: answer) else { return answer }
+                guard let next = try request.redirected(by: response) else { return response }
                 request = next
             } catch {
                 throw HTTPTransport.mapped(error, subject: subject, host: host)
             }
-            await answer.discard()
+            await response.discard()
         }
         throw RegistryError(
             .invalid, subject: subject, host: endpoint.host, detail: "more than \(HTTPLimits.redirectsMax) redirects")
@@ -219,17 +219,17 @@ package final class Repository: Sendable {
         var request = request
         while true {
             if let grant { request.set("Authorization", grant.header) }
-            let answer = try await transport.exchange(
+            let response = try await transport.exchange(
                 request, endpoint: endpoint, host: endpoint.host, subject: target.subject)
-            guard mayAuthenticate, [401, 403].contains(answer.status), tried.count < Self.challengesMax,
-                let next = try await authorizer.grant(for: target, after: answer, to: grant, tried: &tried)
-            else { return answer }
+            guard mayAuthenticate, [401, 403].contains(response.status), tried.count < Self.challengesMax,
+                let next = try await authorizer.grant(for: target, after: response, to: grant, tried: &tried)
+            else { return response }
             grant = next
-            await answer.discard()
+            await response.discard()
         }
     }
 
-    func wrongDigest(
+    func digestMismatch(
         _ actual: Digest, wanted: Digest?, endpoint: RegistryEndpoint, subject: String
     ) -> RegistryError {
         RegistryError(
@@ -248,19 +248,19 @@ extension Repository {
     /// Registries without this call have them in an index under a tag made of the digest.
     package func referrers(of digest: Digest) async throws -> [Descriptor] {
         let subject = reference.name + "@" + digest.description
-        return try await pulling { [self] endpoint in
+        return try await withPullEndpoints { [self] endpoint in
             for path in ["referrers/" + digest.description, "manifests/sha256-" + digest.hex] {
-                let answer = try await send(
+                let response = try await send(
                     "GET", path, endpoint: endpoint, scopes: pullScopes(endpoint), subject: subject,
                     headers: [("Accept", MediaType.ociIndex)])
-                guard answer.isOK else {
-                    guard [400, 404, 405].contains(answer.status) else {
-                        throw await answer.error(subject: subject, host: endpoint.host)
+                guard response.isOK else {
+                    guard [400, 404, 405].contains(response.status) else {
+                        throw await response.error(subject: subject, host: endpoint.host)
                     }
-                    await answer.discard()
+                    await response.discard()
                     continue
                 }
-                let bytes = try await answer.body(
+                let bytes = try await response.body(
                     bytesMax: Self.manifestBytesMax, subject: subject, host: endpoint.host)
                 guard let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(bytes)) else {
                     throw RegistryError(

@@ -4,12 +4,12 @@ internal import Interfaces
 
 /// Requests a bearer token from the server that a registry's challenge names.
 struct TokenServer {
-    private static let answerBytesMax = 1 << 20
+    private static let responseBytesMax = 1 << 20
     /// What servers answer to the request form that they do not support: GCR 404, Artifactory 401, others 405.
     private static let otherFormStatuses: Set<Int> = [401, 404, 405]
 
     /// The names are the protocol's.
-    private struct Answer: Decodable {
+    private struct Response: Decodable {
         var token: String?
         var access_token: String?
         var expires_in: Int64?
@@ -36,17 +36,17 @@ struct TokenServer {
             do {
                 return try await send(second)
             } catch let other as RegistryError {
-                throw error.status == 401 && !other.isPassing ? error : other
+                throw error.status == 401 && !other.isTransient ? error : other
             }
         }
     }
 
     private func send(_ request: HTTPRequest) async throws -> RegistryToken {
         let (subject, host) = (target.subject, host)
-        let answer = try await transport.exchange(request, endpoint: target.endpoint, host: host, subject: subject)
-        guard (200..<300).contains(answer.status) else { throw await answer.error(subject: subject, host: host) }
-        let body = try await answer.body(bytesMax: Self.answerBytesMax, subject: subject, host: host)
-        guard let decoded = try? JSONDecoder().decode(Answer.self, from: Data(body)),
+        let response = try await transport.exchange(request, endpoint: target.endpoint, host: host, subject: subject)
+        guard (200..<300).contains(response.status) else { throw await response.error(subject: subject, host: host) }
+        let body = try await response.body(bytesMax: Self.responseBytesMax, subject: subject, host: host)
+        guard let decoded = try? JSONDecoder().decode(Response.self, from: Data(body)),
             let text = [decoded.access_token, decoded.token].compactMap(\.self).first(where: { !$0.isEmpty })
         else {
             throw RegistryError(.invalid, subject: subject, host: host, detail: "no token in the token server's answer")
@@ -57,7 +57,7 @@ struct TokenServer {
     private func get(_ login: RegistryCredentials?) -> HTTPRequest {
         let fields = [("service", request.service), ("account", login?.username ?? "")]
         let query = Self.form(fields + request.scopes.map { ("scope", $0) })
-        var get = HTTPRequest(url: URLText.adding(query: query, to: request.realm))
+        var get = HTTPRequest(url: RegistryURL.adding(query: query, to: request.realm))
         if let login { get.set("Authorization", login.basicAuthorization) }
         return get
     }
@@ -77,7 +77,7 @@ struct TokenServer {
     }
 
     private static func form(_ fields: [(String, String)]) -> String {
-        fields.filter { !$1.isEmpty }.map { $0 + "=" + URLText.queryEscaped($1) }.joined(separator: "&")
+        fields.filter { !$1.isEmpty }.map { $0 + "=" + RegistryURL.queryEscaped($1) }.joined(separator: "&")
     }
 }
 

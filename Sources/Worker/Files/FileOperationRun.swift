@@ -9,7 +9,7 @@ internal import Snapshots
 /// A result that only the next action in line changes stays mounted between the two.
 final class FileOperationRun {
     private enum Result {
-        case work(WorkSnapshot)
+        case work(ActiveSnapshot)
         case chain(LayerChain)
         /// Taken over by the only action that wanted it.
         case consumed
@@ -22,12 +22,12 @@ final class FileOperationRun {
     /// By action; how often each result is used, an output counts too.
     private var results: [Result] = []
     private var uses: [Int]
-    private var open: [WorkSnapshot] = []
+    private var open: [ActiveSnapshot] = []
     /// By open snapshot; an action takes it out and puts it back only if it is still true.
     private var copied: [ObjectIdentifier: CopiedContents] = [:]
     /// The action under way, and the tree that it changes.
     private(set) var position = 0
-    private var current: WorkSnapshot?
+    private var current: ActiveSnapshot?
 
     private static let outputsMax = 1024
 
@@ -105,7 +105,7 @@ final class FileOperationRun {
         open = []
     }
 
-    private func perform(_ action: Pb_FileAction, in work: WorkSnapshot) throws {
+    private func perform(_ action: Pb_FileAction, in work: ActiveSnapshot) throws {
         let tree = FileActions(tree: try RootedTree(work.path), quota: quota)
         var contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
         switch action.action {
@@ -128,7 +128,7 @@ final class FileOperationRun {
     }
 
     /// A mounted tree that an action may change.
-    private func writable(_ index: Int64) throws -> WorkSnapshot {
+    private func writable(_ index: Int64) throws -> ActiveSnapshot {
         if index >= Int64(inputs.count) {
             let number = Int(index) - inputs.count
             if uses[number] == 1, case .work(let work) = results[number] {
@@ -172,7 +172,7 @@ final class FileOperationRun {
     /// Resolves who owns what is made: names by the accounts of the input that the op gives.
     ///
     /// A name that the tree does not know leaves the file to root, as BuildKit has it; images rely on it.
-    private func owner(_ option: Pb_ChownOpt?, _ work: WorkSnapshot) throws -> FileActions.Owner? {
+    private func owner(_ option: Pb_ChownOpt?, _ work: ActiveSnapshot) throws -> FileActions.Owner? {
         guard let option, option.hasUser || option.hasGroup else { return nil }
         var owner: FileActions.Owner = (0, 0)
         switch option.user.user {

@@ -22,7 +22,7 @@ extension ImageWriter {
                 predicate = layers.added(to: predicate)
             }
             if draft.predicateType.hasPrefix(StatementDraft.provenance) {
-                predicate = StepLayers(chain: item.chain, blobs: part.layers).added(to: predicate)
+                predicate = ProvenanceLayers(chain: item.chain, blobs: part.layers).added(to: predicate)
             }
             let bytes = draft.statement(predicate, about: named).compact
             statements.append(

@@ -38,10 +38,10 @@ package struct FilesystemWriter: Sendable {
         progress(.started("sending tarball"))
         try await withViews(input, isSplit: input.isMultiPlatform) { views in
             for view in views {
-                let writer = TreeArchive(root: view.path, prefix: view.directory, epoch: view.epoch)
+                let writer = DirectoryArchiver(root: view.path, prefix: view.directory, epoch: view.epoch)
                 try await writer.write(to: sink)
                 guard let statements = view.statements else { continue }
-                var added = TreeArchive(root: statements, prefix: view.directory, epoch: view.epoch)
+                var added = DirectoryArchiver(root: statements, prefix: view.directory, epoch: view.epoch)
                 added.hasDirectory = true
                 try await added.write(to: sink)
             }
@@ -68,7 +68,7 @@ package struct FilesystemWriter: Sendable {
             guard isSplit || views.count > 1 || views[0].statements != nil else {
                 return try await body(SentDirectory(path: views[0].path, times: times))
             }
-            let stage = try Stage(below: workDirectory)
+            let stage = try StagingDirectory(below: workDirectory)
             defer { stage.remove() }
             if isSplit {
                 for view in views { try stage.show(view.all, as: view.directory) }
@@ -154,7 +154,7 @@ package struct FilesystemWriter: Sendable {
 }
 
 /// A directory in which the trees of several platforms are put together.
-private final class Stage: Sendable {
+private final class StagingDirectory: Sendable {
     let path: String
     private let mounted = Mutex<[String]>([])
 

@@ -65,7 +65,7 @@ package struct ImageWriter: Sendable {
         let packer = LayerPacker(
             loader: loader, compression: compression,
             isForced: try input.flag("force-compression", default: false),
-            usesOCITypes: usesOCITypes, keepsForeign: try input.flag("prefer-nondist-layers", default: false))
+            usesOCITypes: usesOCITypes, keepsForeignLayers: try input.flag("prefer-nondist-layers", default: false))
         let hasIndex = try input.hasIndex(kind)
         let annotations = try ImageAnnotations(input)
         try annotations.check(input, usesOCITypes: usesOCITypes, hasIndex: hasIndex)

@@ -28,7 +28,7 @@ struct LayerPacker: Sendable {
     let isForced: Bool
     let usesOCITypes: Bool
     /// Whether layers that registries may not distribute stay so, with the places where they can be had.
-    var keepsForeign = false
+    var keepsForeignLayers = false
 
     /// The blobs of a tree; layers of the base image keep their registry's bytes, which need not be here.
     ///
@@ -49,7 +49,7 @@ struct LayerPacker: Sendable {
             loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
         {
             return Packed(
-                blob: withTypeOfImage(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
+                blob: normalized(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
                 created: try created(layer))
         }
         var made: LayerBlobIndex.Packed
@@ -57,9 +57,9 @@ struct LayerPacker: Sendable {
             made = known
         } else {
             made = try await BlockingThread.run { try archive(layer.id, epoch) }
-            try loader.index.remember(made, for: layer.id, compression, epoch: epoch)
+            try loader.index.record(made, for: layer.id, compression, epoch: epoch)
         }
-        made.blob = withTypeOfImage(made.blob)
+        made.blob = normalized(made.blob)
         if let epoch {
             made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
         }
@@ -97,13 +97,13 @@ struct LayerPacker: Sendable {
     }
 
     /// The blob without what is only known here, typed as the other parts of the image.
-    private func withTypeOfImage(_ blob: Descriptor) -> Descriptor {
+    private func normalized(_ blob: Descriptor) -> Descriptor {
         let type: String
         switch LayerCompression.algorithm(ofMediaType: blob.mediaType) {
         case nil: type = blob.mediaType
         case let algorithm?:
             let compression = LayerCompression(algorithm)
-            let urls = keepsForeign ? ForeignLayer.urls(of: blob) : []
+            let urls = keepsForeignLayers ? ForeignLayer.urls(of: blob) : []
             if !urls.isEmpty, let foreign = compression.foreignMediaType(oci: usesOCITypes) {
                 var descriptor = Descriptor(mediaType: foreign, digest: blob.digest, size: blob.size)
                 descriptor.urls = urls

@@ -203,7 +203,7 @@ extension ImageShare {
             case .wantLogin(let host):
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many questions for logins") }
-                let login = hasClusterKey ? try await source.credentials.login(forHost: host) : nil
+                let login = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
                 let answer = login.map { ShareMessage.Login(username: $0.username, secret: $0.secret) }
                 try await stream.send(ShareMessage.login(answer).proto)
             case .wantToken(let request):
@@ -226,5 +226,5 @@ extension ImageShare {
 }
 
 extension ContentStoreError {
-    fileprivate var isWrongContent: Bool { if case .wrongContent = self { true } else { false } }
+    fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
 }

@@ -134,7 +134,7 @@ extension ImageShare {
 private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 
-    func login(forHost host: String) async throws -> RegistryCredentials? {
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
         guard case .login(let login) = try await reply(to: .wantLogin(host: host)) else {
             throw ShareError.malformed("no login when it was asked for one")
         }

@@ -58,7 +58,7 @@ package final class ImageShare: ImageSharing {
 
     func flight(of blob: Digest) -> InFlightBlob? { flights.withLock { $0[blob] } }
 
-    package func bring(_ blob: Descriptor, from source: SharedSource) async throws {
+    package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
         while !content.contains(blob.digest) {
             try Task.checkCancellation()
             // An owner on another machine would ask the registry on its own loopback.
@@ -93,7 +93,7 @@ package final class ImageShare: ImageSharing {
 
     var isBusy: Bool { flights.withLock { $0.count >= Self.flightsMax } }
 
-    package func peersResolution(of reference: Reference, to logins: Set<CredentialsHash>) async -> RecentResolution? {
+    package func resolutionFromPeers(of reference: Reference, to logins: Set<CredentialsHash>) async -> CachedResolution? {
         for member in dialer.livePeers {
             // Who hears a mark can try passwords on it.
             let question = ShareMessage.askResolution(
@@ -103,7 +103,7 @@ package final class ImageShare: ImageSharing {
                 return try await next(on: stream, within: Self.holderLimit)
             }
             guard case .resolution(let descriptor, let age) = answer else { continue }
-            return RecentResolution(
+            return CachedResolution(
                 descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
         }
         return nil

@@ -114,7 +114,7 @@ package struct LayerFetcher: Sendable {
     private func reporting<T>(_ layer: Digest, _ pull: (PullObserver) async throws -> T) async throws -> T {
         let corrupt = Mutex<Set<PeerID>>([])
         var observer = observer(of: layer)
-        observer.lied = { [lied = observer.lied] peer in
+        observer.sentCorruptData = { [lied = observer.sentCorruptData] peer in
             lied(peer)
             corrupt.withLock { _ = $0.insert(PeerID(rawValue: peer)) }
         }
@@ -169,7 +169,7 @@ package struct LayerFetcher: Sendable {
             tally?.add(\.resumed, bytes)
             counters.add(\.layerBytesResumed, UInt64(bytes))
         }
-        observer.lied = { peer in
+        observer.sentCorruptData = { peer in
             standing.demote(PeerID(rawValue: peer))
             logger.warning(
                 "a node sent wrong bytes for a layer and is asked last from now on",
@@ -190,16 +190,16 @@ package struct LayerFetcher: Sendable {
         if blobs.contains(blob.digest) { return true }
         // Those that serve others first may not even have it: they are waited for when all others were asked.
         let peers = dialer.livePeers.map(\.id)
-        var turns = (peers.filter { $0 == first } + peers.filter { $0 != first }).map { (peer: $0, waits: false) }[...]
-        while let (peer, waits) = turns.popFirst() {
+        var turns = (peers.filter { $0 == first } + peers.filter { $0 != first }).map { (peer: $0, waitsIfBusy: false) }[...]
+        while let (peer, waitsIfBusy) = turns.popFirst() {
             try Task.checkCancellation()
             do {
-                try await pull(blob, from: peer, waits: waits)
+                try await pull(blob, from: peer, waitsIfBusy: waitsIfBusy)
                 return true
             } catch is CancellationError {
                 throw CancellationError()
             } catch TransferError.busy {
-                turns.append((peer: peer, waits: true))
+                turns.append((peer: peer, waitsIfBusy: true))
             } catch TransferError.wrongBlob {
                 await integrity.report(blob.digest, to: [peer])
             } catch {
@@ -209,11 +209,11 @@ package struct LayerFetcher: Sendable {
         return false
     }
 
-    private func pull(_ blob: Descriptor, from peer: PeerID, waits: Bool) async throws {
+    private func pull(_ blob: Descriptor, from peer: PeerID, waitsIfBusy: Bool) async throws {
         let pulled = ByteCount()
         try await dialer.withStream(.blob, to: peer) { stream in
             try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(blob.digest.bytes) })
-            try await self.blobs.pullBlob(blob.digest, from: stream, waits: waits) { pulled.add($0) }
+            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { pulled.add($0) }
         }
         counters.add(pulled: pulled.value, from: peer)
         TransferTally.current?.add(pulled: pulled.value, from: peer)

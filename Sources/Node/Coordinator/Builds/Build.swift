@@ -47,7 +47,7 @@ final class Build: BuildHandle {
     /// Longest wait for a provenance that only the build's record needs.
     private static let recordPatience = Duration.seconds(3)
     /// Blobs that it has touched are not collected until it is over.
-    private let blobs: BlobUse
+    private let blobs: BlobLease
     /// Why this node ended the build, for its client; pending unless it did.
     private let stopReason = Promise<String>()
 
@@ -55,7 +55,7 @@ final class Build: BuildHandle {
         self.request = request
         self.node = node
         self.onEnd = onEnd
-        blobs = node.blobs.use()
+        blobs = node.blobs.lease()
         failures = DebugSnapshots(LayerPins(node.snapshots))
         keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
         requests = RequestLog(

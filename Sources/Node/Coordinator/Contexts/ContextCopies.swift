@@ -111,7 +111,7 @@ package final class ContextCopies: Sendable {
                 }
             }
             TreeLinks.make(of: snapshots.contentPath(of: layer.id), in: path)
-            snapshots.noteLinks(to: layer.id)
+            snapshots.invalidateDiskUsage(to: layer.id)
             return layer.id
         } catch {
             // The client has it all.

@@ -186,7 +186,7 @@ struct Dispatcher: Sendable {
         if dialer.livePeers.isEmpty { return true }
         // A client that does not answer may have a login.
         return
-            (try? await executor.images.hasLogin(
+            (try? await executor.images.hasCredentials(
                 for: image, credentials: SessionCredentials(work.session))) ?? true
     }
 

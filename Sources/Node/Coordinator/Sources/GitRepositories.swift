@@ -34,7 +34,7 @@ extension SourceIdentification {
             try GitRequest(identifier: source.identifier, attributes: source.attrs),
             context: OperationContext(session: reader.clients, progress: progress), sessions: reader.sessions)
         let key = try Self.key(of: found, source)
-        repositories.remember(found, as: "\(key)")
+        repositories.cache(found, as: "\(key)")
         return Identity(key: key)
     }
 
@@ -49,7 +49,7 @@ extension SourceIdentification {
     func pinned(
         _ vertex: Vertex, _ source: Pb_SourceOp, key: CacheKey, _ session: (any ClientSession)?
     ) async -> Vertex {
-        var revision = repositories.remembered(as: "\(key)")
+        var revision = repositories.cachedRevision(as: "\(key)")
         if revision == nil, let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
             let found = try? await repositories.identify(request, context: OperationContext(session: session)),
             (try? Self.key(of: found, source)) == key
@@ -57,7 +57,7 @@ extension SourceIdentification {
             revision = found
         }
         var operation = vertex.operation
-        GitRevision.note(revision, in: &operation.source.attrs)
+        GitRevision.store(revision, in: &operation.source.attrs)
         return Vertex(
             digest: vertex.digest, bytes: vertex.bytes, operation: operation, inputs: vertex.inputs,
             metadata: vertex.metadata)

@@ -153,7 +153,7 @@ struct SourceIdentification: Sendable {
         let store = source.attrs["oci.store"] ?? ""
         let blobs = SessionBlobs(session.contentStore("oci:" + store), name: "oci-layout://" + name)
         // Whoever does not have the image gets no copy of it from here.
-        try await layouts.prove(digest, in: blobs)
+        try await layouts.verifyAccess(digest, in: blobs)
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])

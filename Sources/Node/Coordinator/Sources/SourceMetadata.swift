@@ -34,7 +34,7 @@ struct SourceMetadata: Sendable {
             }
             let store = session.contentStore("oci:" + (source.attrs["oci.store"] ?? ""))
             let blobs = SessionBlobs(store, name: source.identifier)
-            try await layouts.prove(digest, in: blobs)
+            try await layouts.verifyAccess(digest, in: blobs)
             let image = try await layouts.resolve(digest, platform: platform, in: blobs)
             return ResolvedSource(source: source, digest: image.digest, config: image.config)
         case "http", "https":

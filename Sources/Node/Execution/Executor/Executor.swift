@@ -329,7 +329,7 @@ package struct Executor: Sendable {
         return try await images.fetch(
             try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
             attributes: try ImageAttributes(attributes: source.attrs), credentials: SessionCredentials(context.session),
-            isAdmitted: true, progress: context.progress)
+            isAuthorized: true, progress: context.progress)
     }
 
     /// Brings here what the step reads; the index of an input that nobody gives any more, if there is one.

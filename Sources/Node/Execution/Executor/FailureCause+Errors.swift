@@ -25,7 +25,7 @@ extension FailureCause {
         case let error as SystemError: self = Self.of(error)
         case ContentStoreError.diskFull: self = .node(.disk)
         case ContentStoreError.system(_, _, let code): self = Self.ofDisk(code)
-        case let error as RegistryError: self = error.isPassing || error.kind == .tls ? .unclear : .work
+        case let error as RegistryError: self = error.isTransient || error.kind == .tls ? .unclear : .work
         case ExportError.file, ExportError.missingBlob: self = .unclear
         case ImageError.unresolved, ImageError.missing: self = .unclear
         case is ImageError, is ExportError, is HTTPSourceError: self = .work

@@ -17,9 +17,9 @@ package final class HTTPSource: Sendable {
     private let limits: HTTPLimits
     private let content: ContentStore
     private let snapshots: SnapshotStore
-    private let cache: HTTPCache
+    private let cache: HTTPSourceCache
     /// What addresses gave: the same for the rest of a session.
-    private let answers = Mutex(SessionMemory<Digest, HTTPCache.Entry>())
+    private let sessionCache = Mutex(SessionMemory<Digest, HTTPSourceCache.Entry>())
 
     /// Makes a source that keeps validators of past downloads in `cacheDirectory`, which is made when needed.
     package init(
@@ -27,7 +27,7 @@ package final class HTTPSource: Sendable {
     ) throws {
         self.content = content
         self.snapshots = snapshots
-        cache = try HTTPCache(directory: cacheDirectory)
+        cache = try HTTPSourceCache(directory: cacheDirectory)
         self.limits = limits
         client = HTTPClient(limits: limits)
     }
@@ -43,7 +43,7 @@ package final class HTTPSource: Sendable {
         guard let checksum = attributes.checksum, attributes.signature == nil else {
             return try await resolve(url, attributes: attributes, context: context)
         }
-        return HTTPCache.Entry(digest: checksum).file(url: url, attributes: attributes)
+        return HTTPSourceCache.Entry(digest: checksum).file(url: url, attributes: attributes)
     }
 
     /// What the address gives now.
@@ -55,9 +55,9 @@ package final class HTTPSource: Sendable {
         _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> HTTPFile {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
-        let question = HTTPCache.question(url, attributes)
-        let known = answers.withLock { answers in sessions.compactMap { answers[$0, question] }.first }
-        let entry: HTTPCache.Entry
+        let requestKey = HTTPSourceCache.requestKey(url, attributes)
+        let known = sessionCache.withLock { sessionCache in sessions.compactMap { sessionCache[$0, requestKey] }.first }
+        let entry: HTTPSourceCache.Entry
         if let known, try await content.hasIntact(known.digest) {
             entry = known
         } else {
@@ -65,7 +65,7 @@ package final class HTTPSource: Sendable {
         }
         // A file behind a login is for the client that has it: another asks the server itself.
         if entry.isPublic == true || sessions.count == 1 {
-            answers.withLock { answers in for session in sessions { answers[session, question] = entry } }
+            sessionCache.withLock { sessionCache in for session in sessions { sessionCache[session, requestKey] = entry } }
         }
         if let checksum = attributes.checksum, checksum != entry.digest {
             throw HTTPSourceError.checksum(url, wanted: checksum, actual: entry.digest)
@@ -96,20 +96,20 @@ package final class HTTPSource: Sendable {
 
     private func current(
         _ url: String, _ attributes: HTTPAttributes, _ context: OperationContext
-    ) async throws -> HTTPCache.Entry {
+    ) async throws -> HTTPSourceCache.Entry {
         let upload = Self.uploadPath(url)
-        let key = upload == nil ? HTTPCache.key(url, attributes) : HTTPCache.question(url, attributes)
+        let key = upload == nil ? HTTPSourceCache.key(url, attributes) : HTTPSourceCache.requestKey(url, attributes)
         var known = cache.entry(for: key)
         if let digest = known?.digest, try await !content.hasIntact(digest) { known = nil }
         if let upload {
             // The client can send it once only, and a build reads it more than once.
             if let known { return known }
-            let entry = HTTPCache.Entry(digest: try await receive(upload, context: context))
+            let entry = HTTPSourceCache.Entry(digest: try await receive(upload, context: context))
             try cache.store(entry, for: key)
             return entry
         }
         // Public bytes that a checksum names are the same however they are to lie in the tree.
-        for entry in [known, cache.entry(for: HTTPCache.question(url, attributes))].compactMap(\.self)
+        for entry in [known, cache.entry(for: HTTPSourceCache.requestKey(url, attributes))].compactMap(\.self)
         where entry.isPublic == true && entry.digest == attributes.checksum {
             if try await content.hasIntact(entry.digest) { return entry }
         }
@@ -125,7 +125,7 @@ package final class HTTPSource: Sendable {
             var entry = try await download(request, known: known, context: context)
             entry.isPublic = authorization == nil
             try cache.store(entry, for: key)
-            if entry.isPublic == true { try cache.store(entry, for: HTTPCache.question(url, attributes)) }
+            if entry.isPublic == true { try cache.store(entry, for: HTTPSourceCache.requestKey(url, attributes)) }
             return entry
         } catch let failure as HTTPFailure {
             throw HTTPSourceError.unreachable(url, failure.description)
@@ -179,27 +179,27 @@ package final class HTTPSource: Sendable {
     /// Asks for the head only: some servers send all of an unchanged file when it is asked for on a condition.
     ///
     /// Others know no such question and hang up or say nothing: what they have, they say when they are asked for the file.
-    private func isUnchanged(_ known: HTTPCache.Entry, _ request: HTTPRequest) async throws -> Bool {
+    private func isUnchanged(_ known: HTTPSourceCache.Entry, _ request: HTTPRequest) async throws -> Bool {
         guard let etag = known.etag else { return false }
         var request = request
         request.method = "HEAD"
         request.set("If-None-Match", etag)
-        let answer: HTTPAnswer
+        let response: HTTPAnswer
         do {
-            answer = try await client.send(request)
+            response = try await client.send(request)
         } catch let failure as HTTPFailure where failure.retryReason != nil && failure.retryReason != .unknownHost {
             return false
         }
-        guard let current = answer.header("ETag") else { return answer.status == 304 }
-        return (answer.status == 200 || answer.status == 304) && Self.opaque(current) == Self.opaque(etag)
+        guard let current = response.header("ETag") else { return response.status == 304 }
+        return (response.status == 200 || response.status == 304) && Self.opaque(current) == Self.opaque(etag)
     }
 
     /// An entity tag without its mark of weakness, which a server may add when it compresses.
     private static func opaque(_ tag: String) -> Substring { tag.hasPrefix("W/") ? tag.dropFirst(2) : tag[...] }
 
     private func download(
-        _ request: HTTPRequest, known: HTTPCache.Entry?, context: OperationContext
-    ) async throws -> HTTPCache.Entry {
+        _ request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+    ) async throws -> HTTPSourceCache.Entry {
         var request = request
         if let etag = known?.etag {
             request.set("If-None-Match", etag)
@@ -211,9 +211,9 @@ package final class HTTPSource: Sendable {
         let (text, notice) = ("retrying " + request.url, request.waiting)
         while true {
             do {
-                let answer = try await client.send(request)
-                if try await backoff.wait(after: answer.retryReason, text: text, notice: notice) { continue }
-                return try await store(answer, to: request, known: known, context: context)
+                let response = try await client.send(request)
+                if try await backoff.wait(after: response.retryReason, text: text, notice: notice) { continue }
+                return try await store(response, to: request, known: known, context: context)
             } catch let failure as HTTPFailure {
                 guard try await backoff.wait(after: failure.retryReason, text: text, notice: notice) else {
                     throw failure
@@ -223,25 +223,25 @@ package final class HTTPSource: Sendable {
     }
 
     private func store(
-        _ answer: HTTPAnswer, to request: HTTPRequest, known: HTTPCache.Entry?, context: OperationContext
-    ) async throws -> HTTPCache.Entry {
-        if answer.status == 304, let known { return known }
-        guard (200..<300).contains(answer.status) else {
-            throw HTTPSourceError.status(request.url, answer.status, answer.reason)
+        _ response: HTTPAnswer, to request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+    ) async throws -> HTTPSourceCache.Entry {
+        if response.status == 304, let known { return known }
+        guard (200..<300).contains(response.status) else {
+            throw HTTPSourceError.status(request.url, response.status, response.reason)
         }
-        let isPacked = answer.header("Content-Encoding") != nil
-        let total = isPacked ? 0 : answer.header("Content-Length").flatMap { Int64($0) } ?? 0
+        let isCompressed = response.header("Content-Encoding") != nil
+        let total = isCompressed ? 0 : response.header("Content-Length").flatMap { Int64($0) } ?? 0
         let id = "downloading " + request.url
         let writer = try content.ingest()
         defer { writer.abort() }
-        for try await piece in answer.body {
+        for try await piece in response.body {
             try writer.write(piece)
             context.progress(ProgressStatus(id, current: writer.written, total: total))
         }
         let digest = try writer.commit()
         context.progress(ProgressStatus(id, current: writer.written, total: writer.written, isDone: true))
-        return HTTPCache.Entry(
-            digest: digest, etag: answer.header("ETag"), lastModified: answer.header("Last-Modified"),
-            disposition: answer.header("Content-Disposition"))
+        return HTTPSourceCache.Entry(
+            digest: digest, etag: response.header("ETag"), lastModified: response.header("Last-Modified"),
+            disposition: response.header("Content-Disposition"))
     }
 }

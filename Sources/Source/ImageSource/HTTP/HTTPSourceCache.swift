@@ -3,7 +3,7 @@ internal import GoFormats
 internal import OCI
 
 /// Validators of past downloads, one file an address; losing any costs only a download.
-struct HTTPCache: Sendable {
+struct HTTPSourceCache: Sendable {
     /// What a server said about a download.
     struct Entry: Sendable, Hashable, Codable {
         var digest: Digest
@@ -31,7 +31,7 @@ struct HTTPCache: Sendable {
 
     /// What an address is asked: entries differ by the headers and the login that were sent, since a server may answer by
     /// them.
-    static func question(_ url: String, _ attributes: HTTPAttributes) -> Digest {
+    static func requestKey(_ url: String, _ attributes: HTTPAttributes) -> Digest {
         let headers = attributes.headers.sorted { $0.key < $1.key }.map { "\n\($0.key): \($0.value)" }.joined()
         let login = attributes.authHeaderSecret.map { "\n\n" + $0 } ?? ""
         return Digest.of((url + headers + login).utf8)
@@ -42,7 +42,7 @@ struct HTTPCache: Sendable {
     /// As in BuildKit: a file that is wanted in another way is downloaded anew, whatever its entity tag.
     static func key(_ url: String, _ attributes: HTTPAttributes) -> Digest {
         let parts = [
-            question(url, attributes).description, attributes.filename ?? "",
+            requestKey(url, attributes).description, attributes.filename ?? "",
             "\(attributes.mode) \(attributes.uid) \(attributes.gid)",
         ]
         return Digest.of(parts.joined(separator: "\n").utf8)

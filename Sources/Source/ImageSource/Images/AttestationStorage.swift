@@ -19,7 +19,7 @@ package enum AttestationStorage {
     }
 
     /// Whether an index is of Docker's hardened images, whose attestations refer to them and are not in the index.
-    static func isApart(from index: ImageIndex) -> Bool {
+    static func usesReferrers(from index: ImageIndex) -> Bool {
         index.annotations?["org.opencontainers.image.title"]?.hasPrefix("dhi/") == true
             && index.manifests.allSatisfy { $0.annotations?["com.docker.dhi.build.id"]?.isEmpty == false }
     }

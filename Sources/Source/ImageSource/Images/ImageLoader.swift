@@ -105,7 +105,7 @@ package struct ImageLoader: Sendable {
         let kind = try decode(DocumentKind.self, bytes, descriptor, provider)
         let isIndex = kind.manifests != nil
         let hasParts = kind.layers != nil || kind.config != nil
-        let fault: String? =
+        let problem: String? =
             if let version = kind.schemaVersion, version != 2 {
                 "schema version \(version), which no tool writes any more; push the image again"
             } else if isIndex == hasParts {
@@ -115,7 +115,7 @@ package struct ImageLoader: Sendable {
             } else {
                 nil
             }
-        if let fault { throw ImageError.malformed(provider.name, descriptor.digest, fault) }
+        if let problem { throw ImageError.malformed(provider.name, descriptor.digest, problem) }
         return isIndex
     }
 
@@ -200,7 +200,7 @@ package struct ImageLoader: Sendable {
                 }
                 try snapshots.pin([layer.id])
                 held.append(layer.id)
-                try self.index.remember(layer, forChainID: chainIDs[index])
+                try self.index.record(layer, forChainID: chainIDs[index])
             }
             layer.blob = named(blob, by: provider)
             chain = chain.appending(layer)

@@ -8,11 +8,11 @@ package protocol ImageSharing: Sendable {
     /// Makes the blob, whatever it is, be in the content store: from a peer, or from the registry on behalf of all.
     ///
     /// Throws what the registry says when nobody has the blob and the registry does not give it either.
-    func bring(_ blob: Descriptor, from source: SharedSource) async throws
+    func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws
     /// What a registry said of the reference to a peer not long ago, for when it does not answer.
     ///
     /// Only what it said to everybody, or to somebody with these logins.
-    func peersResolution(of reference: Reference, to logins: Set<CredentialsHash>) async -> RecentResolution?
+    func resolutionFromPeers(of reference: Reference, to credentialHashes: Set<CredentialsHash>) async -> CachedResolution?
 }
 
 /// Where a blob comes from when no peer has it, and on whose behalf.
@@ -35,7 +35,7 @@ package struct SharedSource: Sendable {
 }
 
 /// What a reference was a while ago.
-package struct RecentResolution: Sendable, Hashable {
+package struct CachedResolution: Sendable, Hashable {
     package var descriptor: Descriptor
     package var age: Duration
     /// Who resolved it, for people.
@@ -62,12 +62,12 @@ struct SharedBlobs: BlobProvider {
         // Documents are too small to be watched.
         var quiet = source
         quiet.progress = { _ in }
-        try await sharing.bring(descriptor, from: quiet)
+        try await sharing.fetchBlob(descriptor, from: quiet)
         return try loader.content.read(descriptor.digest, maximum: Int64(bytesMax))
     }
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
-        try await sharing.bring(descriptor, from: source)
+        try await sharing.fetchBlob(descriptor, from: source)
         try await loader.content.reader(of: descriptor.digest).forEachPiece(piece)
     }
 }

@@ -10,7 +10,7 @@ package final class OCILayoutSource: Sendable {
     package init(loader: ImageLoader) { self.loader = loader }
 
     /// Makes sure that the provider has the image's root document: what is here already is for those who have it.
-    package func prove(_ digest: Digest, in provider: any BlobProvider) async throws {
+    package func verifyAccess(_ digest: Digest, in provider: any BlobProvider) async throws {
         let bytes = try await provider.document(ImageLoader.root(digest), bytesMax: ImageLoader.documentBytesMax)
         guard Digest.of(bytes) == digest else { throw ImageError.missing(provider.name, digest) }
     }

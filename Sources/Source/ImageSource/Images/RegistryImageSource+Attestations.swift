@@ -20,7 +20,7 @@ extension RegistryImageSource {
         of reference: Reference, platform: Platform, mode: ImageResolveMode, predicateTypes: Set<String>,
         credentials: any CredentialSource
     ) async throws -> AttestationChain {
-        try await Self.explaining(reference) {
+        try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials) { _ in }
             let root = try await root(mode, access).0
             guard [MediaType.ociIndex, MediaType.dockerIndex].contains(root.mediaType) else {
@@ -51,7 +51,7 @@ extension RegistryImageSource {
             var chain = AttestationChain(root: root.digest, image: image.digest)
             chain.blobs = indexes
             var attestations = AttestationStorage.entry(about: image.digest, in: index)
-            if attestations == nil, AttestationStorage.isApart(from: index) {
+            if attestations == nil, AttestationStorage.usesReferrers(from: index) {
                 attestations = try await access.repository.referrers(of: image.digest)
                     .first(where: AttestationStorage.isProvenance)
             }

@@ -35,7 +35,7 @@ package final class RegistryImageSource: Sendable {
     ) async throws -> ResolvedImage {
         let span = Span.begin("resolving \(reference)")
         defer { span?.end() }
-        return try await Self.explaining(reference) {
+        return try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider)
@@ -48,7 +48,7 @@ package final class RegistryImageSource: Sendable {
         of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Digest {
-        try await Self.explaining(reference) {
+        try await Self.wrappingErrors(reference) {
             try await root(mode, access(reference, credentials, progress)).0.digest
         }
     }
@@ -56,9 +56,9 @@ package final class RegistryImageSource: Sendable {
     /// Whether `credentials` have a login for the reference's registry or one of its mirrors.
     ///
     /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
-    package func hasLogin(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
+    package func hasCredentials(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
         if await resolutions.isPrivate(reference) { return true }
-        return try await !access(reference, credentials) { _ in }.logins().isEmpty
+        return try await !access(reference, credentials) { _ in }.credentialHashes().isEmpty
     }
 
     /// Brings one blob of a repository, as the session may have it, into the content store.
@@ -68,17 +68,17 @@ package final class RegistryImageSource: Sendable {
         _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress
     ) async throws {
-        try await Self.explaining(reference) {
+        try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
             let found = try await access.repository.blob(blob)
             let host = reference.host
-            if try await loader.content.hasIntact(blob), await resolutions.hasGiven(host, blob) { return }
+            if try await loader.content.hasIntact(blob), await resolutions.hasServed(host, blob) { return }
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
-            await resolutions.setGiven(host, blob)
+            await resolutions.markServed(host, blob)
         }
     }
 
-    static func explaining<Value>(
+    static func wrappingErrors<Value>(
         _ reference: Reference, _ body: () async throws -> Value
     ) async throws -> Value {
         do {
@@ -96,7 +96,7 @@ package final class RegistryImageSource: Sendable {
     /// from wherever it is. `blobFetcher` is asked for each blob before the registry, so that peers can supply it.
     package func fetch(
         _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
-        credentials: any CredentialSource, isAdmitted: Bool = false, blobFetcher: BlobFetcher? = nil,
+        credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         let access = access(reference, credentials, progress)
@@ -104,7 +104,7 @@ package final class RegistryImageSource: Sendable {
         progress(.started(id))
         let root: Descriptor
         var warning: String?
-        if isAdmitted, let digest = reference.digest {
+        if isAuthorized, let digest = reference.digest {
             root = ImageLoader.root(digest)
         } else {
             (root, warning) = try await self.root(.standard, access)
@@ -116,7 +116,7 @@ package final class RegistryImageSource: Sendable {
         var fetcher = blobFetcher
         if let sharing {
             fetcher = {
-                try await sharing.bring($0, from: access.source)
+                try await sharing.fetchBlob($0, from: access.source)
                 return true
             }
         }
@@ -129,22 +129,22 @@ package final class RegistryImageSource: Sendable {
         var repository: Repository
         var provider: any BlobProvider
         var source: SharedSource
-        var credentials: NotedCredentials
+        var credentials: RecordingCredentials
 
         var reference: Reference { repository.reference }
 
         /// Marks of the logins that the session has for the registry and its mirrors.
-        func logins() async throws -> Set<CredentialsHash> {
-            let all = NotedCredentials(credentials)
-            for host in repository.hosts { _ = try await all.login(forHost: host) }
-            return all.marks
+        func credentialHashes() async throws -> Set<CredentialsHash> {
+            let all = RecordingCredentials(credentials)
+            for host in repository.hosts { _ = try await all.credentials(forHost: host) }
+            return all.credentialHashes
         }
     }
 
     func access(
         _ reference: Reference, _ credentials: any CredentialSource, _ progress: @escaping OperationContext.Progress
     ) -> Access {
-        let credentials = NotedCredentials(credentials)
+        let credentials = RecordingCredentials(credentials)
         let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
             progress(ProgressStatus(text, action: "waiting", isDone: isOver))
         }
@@ -159,7 +159,7 @@ package final class RegistryImageSource: Sendable {
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
-        if mode == .local, let known = await resolutions.known(reference, to: try await access.logins()),
+        if mode == .local, let known = await resolutions.known(reference, to: try await access.credentialHashes()),
             loader.content.contains(known.digest)
         {
             return (known, nil)
@@ -167,9 +167,9 @@ package final class RegistryImageSource: Sendable {
         do {
             let root = try await access.repository.resolve()
             try await receive(root.digest, access)
-            await resolutions.set(reference, root, session: session, logins: access.credentials.marks)
+            await resolutions.set(reference, root, session: session, credentialHashes: access.credentials.credentialHashes)
             return (root, nil)
-        } catch let error as RegistryError where error.isPassing && mode != .pull {
+        } catch let error as RegistryError where error.isTransient && mode != .pull {
             return try await recent(access, instead: error)
         }
     }
@@ -181,18 +181,18 @@ package final class RegistryImageSource: Sendable {
     /// Takes the manifest from the registry itself, once a host: who only says that he has it may be after our copy.
     private func receive(_ manifest: Digest, _ access: Access) async throws {
         let host = access.reference.host
-        guard host != Self.hub, await !resolutions.hasGiven(host, manifest) else { return }
+        guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
         let bytes = try await access.repository.manifest(manifest).bytes
         try loader.content.put(bytes, expected: manifest)
-        await resolutions.setGiven(host, manifest)
+        await resolutions.markServed(host, manifest)
     }
 
     /// What the reference was lately for these logins, as the registry does not answer; its error when nobody knows.
     private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
         let reference = access.reference
-        let logins = try await access.logins()
-        var known = await resolutions.recent(reference, to: logins)
-        if known == nil { known = await sharing?.peersResolution(of: reference, to: logins) }
+        let credentialHashes = try await access.credentialHashes()
+        var known = await resolutions.recent(reference, to: credentialHashes)
+        if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: credentialHashes) }
         guard let known else { throw error }
         // A digest is what it was.
         guard reference.digest == nil else { return (known.descriptor, nil) }

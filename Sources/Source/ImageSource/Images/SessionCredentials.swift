@@ -9,7 +9,7 @@ package struct SessionCredentials: CredentialSource {
 
     package var session: (any AnyObject & Sendable)? { services }
 
-    package func login(forHost host: String) async throws -> RegistryCredentials? {
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? {
         try await services?.credentials(forHost: host)
     }
 

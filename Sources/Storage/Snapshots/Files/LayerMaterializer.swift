@@ -171,8 +171,8 @@ struct LayerMaterializer: ~Copyable {
     /// Sets the metadata of an open file.
     ///
     /// `isOurs`: this process made it, and nobody has given it another owner since.
-    static func setMetadata(of entry: LayerEntry, on file: FileDescriptor, isOurs: Bool) throws(SnapshotError) {
-        if !isOurs || entry.uid != geteuid() || entry.gid != getegid() {
+    static func setMetadata(of entry: LayerEntry, on file: FileDescriptor, isNew: Bool) throws(SnapshotError) {
+        if !isNew || entry.uid != geteuid() || entry.gid != getegid() {
             guard fchown(file.number, entry.uid, entry.gid) == 0 else { throw .last("fchown", entry.displayPath) }
         }
         guard fchmod(file.number, mode_t(entry.mode)) == 0 else { throw .last("fchmod", entry.displayPath) }

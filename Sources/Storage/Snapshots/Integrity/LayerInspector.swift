@@ -28,11 +28,11 @@ package struct LayerInspector: Sendable {
         let hasRoot = manifest.entries.first?.path.isEmpty == true
         let found = scanner.entries.filter { hasRoot || !$0.path.isEmpty }
             .sorted { $0.path.lexicographicallyPrecedes($1.path) }
-        var damages: [LayerDamage] = scanner.sockets.map { LayerDamage(layer: layer, path: $0, kind: .surplus) }
+        var damages: [LayerDamage] = scanner.sockets.map { LayerDamage(layer: layer, path: $0, kind: .unexpected) }
         var index = 0
         for entry in manifest.entries {
             while index < found.count, found[index].path.lexicographicallyPrecedes(entry.path) {
-                damages.append(LayerDamage(layer: layer, path: found[index].path, kind: .surplus))
+                damages.append(LayerDamage(layer: layer, path: found[index].path, kind: .unexpected))
                 index += 1
             }
             guard index < found.count, found[index].path == entry.path else {
@@ -44,7 +44,7 @@ package struct LayerInspector: Sendable {
             }
             index += 1
         }
-        return damages + found[index...].map { LayerDamage(layer: layer, path: $0.path, kind: .surplus) }
+        return damages + found[index...].map { LayerDamage(layer: layer, path: $0.path, kind: .unexpected) }
     }
 
     private static func difference(_ expected: LayerEntry, _ found: LayerEntry) -> LayerDamage.Kind? {
@@ -66,25 +66,25 @@ package struct LayerInspector: Sendable {
     ///
     /// - Parameter damages: all that `verify` found of one layer; nothing is done when there are none.
     /// - Throws: `.layerInUse` while a snapshot or transfer needs it.
-    package func setAside(_ damages: [LayerDamage]) throws {
+    package func quarantineUnpinned(_ damages: [LayerDamage]) throws {
         guard let layer = damages.first?.layer else { return }
-        try takeOut(layer, evenIfInUse: false) { _ in damages }
+        try moveOut(layer, evenIfInUse: false) { _ in damages }
     }
 
     /// As `setAside`, in a running node: also while steps or transfers use the layer, whose results the caller discards.
     ///
     /// - Throws: `SnapshotError` when the layer cannot be moved; `CancellationError`.
     package func quarantine(_ layer: Digest) async throws {
-        while await store.partialPulls.waitForOther(layer) { try Task.checkCancellation() }
+        while await store.partialPulls.waitForRunningPull(layer) { try Task.checkCancellation() }
         defer { store.partialPulls.end(layer) }
-        try await BlockingThread.run { try takeOut(layer, evenIfInUse: true) { try Self.damages(of: layer, in: $0) } }
+        try await BlockingThread.run { try moveOut(layer, evenIfInUse: true) { try Self.damages(of: layer, in: $0) } }
     }
 
-    private func takeOut(_ layer: Digest, evenIfInUse: Bool, damages: (LayerDirectory) throws -> [LayerDamage]) throws {
+    private func moveOut(_ layer: Digest, evenIfInUse: Bool, damages: (LayerDirectory) throws -> [LayerDamage]) throws {
         // Cleared at the start: when the process ends before all is mended, no pull goes on with the rest.
         let staging = LayerDirectory(path: store.stagingPath())
         defer { FileTree.remove(staging.path) }
-        try store.takeOut(layer, to: staging.path, evenIfInUse: evenIfInUse)
+        try store.moveOut(layer, to: staging.path, evenIfInUse: evenIfInUse)
         let kept = store.partialPulls.path(of: layer)
         FileTree.remove(kept)
         // If the manifest is damaged or the rest cannot be salvaged, the next pull fetches the whole layer.
@@ -97,13 +97,13 @@ package struct LayerInspector: Sendable {
         guard let bytes = try staging.encodedManifest(of: layer) else { return }
         let manifest = try LayerManifest(decoding: bytes)
         let content = try FileDescriptor.directory(staging.contentPath)
-        for damage in damages { try Self.mend(damage, manifest, in: content) }
+        for damage in damages { try Self.removeDamaged(damage, manifest, in: content) }
         try makeDirectory(kept)
         guard rename(staging.path, kept + "/layer") == 0 else { throw SnapshotError.last("rename", kept + "/layer") }
     }
 
     /// Removes what a pull that goes on would leave: it checks chunks, and sets what the manifest lists, no more.
-    private static func mend(
+    private static func removeDamaged(
         _ damage: LayerDamage, _ manifest: LayerManifest, in content: FileDescriptor
     ) throws(SnapshotError) {
         if damage.kind == .missing { return }
@@ -116,7 +116,7 @@ package struct LayerInspector: Sendable {
             case .file where isShared(lastName, in: parent): break
             case .file, .directory:
                 let name = damage.path.isEmpty ? [UInt8(ascii: ".")] : [UInt8](lastName)
-                return try removeSurplusAttributes(of: entry, at: parent.procPath(name))
+                return try removeUnexpectedAttributes(of: entry, at: parent.procPath(name))
             // The others are made anew at no cost.
             default: break
             }
@@ -132,7 +132,7 @@ package struct LayerInspector: Sendable {
         return withCPath(name) { fstatat(parent.number, $0, &status, AT_SYMLINK_NOFOLLOW) } == 0 && status.st_nlink > 1
     }
 
-    private static func removeSurplusAttributes(of entry: LayerEntry, at path: [UInt8]) throws(SnapshotError) {
+    private static func removeUnexpectedAttributes(of entry: LayerEntry, at path: [UInt8]) throws(SnapshotError) {
         var listed = Set(entry.attributes.map(\.name))
         if entry.kind == .directory(isOpaque: true) { listed.insert(ExtendedAttributes.opaqueName) }
         let found = try ExtendedAttributes.read(path, entry.displayPath)
@@ -173,7 +173,7 @@ package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     package enum Kind: String, Sendable {
         case manifest = "its manifest cannot be used"
         case missing = "it is missing"
-        case surplus = "it does not belong to the layer"
+        case unexpected = "it does not belong to the layer"
         /// Also bytes where the file should have a hole: only chunks are checked when a pull goes on.
         case hole = "it has other bytes than zeros in a hole"
         case content = "its content differs"

@@ -69,7 +69,7 @@ package struct LayerVerifier: Sendable {
     /// - Throws: `SnapshotError` when they cannot be made.
     package func substitutes(in chain: LayerChain) throws -> [Digest] {
         let own = Set(chain.layers.map(\.id))
-        return try DerivedTrees(in: store).stackable(chain).filter { !own.contains($0) }
+        return try DerivedSnapshots(in: store).stackable(chain).filter { !own.contains($0) }
     }
 
     /// The verified bytes in `range` of a regular file of a tree whose layers the caller has pinned.

@@ -52,14 +52,14 @@ struct DirectoryPatch {
         for entry in touched {
             try ignoringConflicts { () throws(SnapshotError) in
                 guard try isUnchanged(entry.path), let file = try root.regularFile(beneath: entry.path) else { return }
-                try LayerMaterializer.setMetadata(of: entry, on: file, isOurs: false)
+                try LayerMaterializer.setMetadata(of: entry, on: file, isNew: false)
             }
         }
         // Last, because the changes above set the times of directories.
         let parents = removed.compactMap { new.entry(at: LayerEntry.parent(of: $0.path)) }
         for entry in Set(staged + parents) where entry.isDirectory {
             try ignoringConflicts { () throws(SnapshotError) in
-                try LayerMaterializer.setMetadata(of: entry, on: root.directory(beneath: entry.path), isOurs: false)
+                try LayerMaterializer.setMetadata(of: entry, on: root.directory(beneath: entry.path), isNew: false)
             }
         }
         var digests = FileDigests()

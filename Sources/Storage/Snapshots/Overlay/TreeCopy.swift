@@ -29,7 +29,7 @@ struct TreeCopy: Sendable {
     var files: FileLocations
     let isStopped: @Sendable () -> Bool
     /// Trees whose files get a second name where they are equal in path, content and metadata.
-    var donors: [(manifest: LayerManifest, path: String)] = []
+    var linkSources: [(manifest: LayerManifest, path: String)] = []
     /// The layer that the files come from, if copies are to be hashed and compared with the manifest.
     var verifiedLayer: Digest?
 
@@ -57,8 +57,8 @@ struct TreeCopy: Sendable {
         }
         for entry in entries {
             guard case .file(let size, let content) = entry.kind else { continue }
-            if let donor = donors.first(where: { $0.manifest.entry(at: entry.path) == entry }),
-                let parent = try? opened(donor.path).directory(beneath: split(entry.path).parent),
+            if let linkSource = linkSources.first(where: { $0.manifest.entry(at: entry.path) == entry }),
+                let parent = try? opened(linkSource.path).directory(beneath: split(entry.path).parent),
                 (try? builder.link(parent, entry.path, as: entry)) != nil
             {
                 continue
@@ -70,7 +70,7 @@ struct TreeCopy: Sendable {
             if let verifiedLayer, try FileContent.chunked(to, size: size, entry.path) != content {
                 throw .corruptLayer(verifiedLayer, "\(entry.displayPath) has other bytes")
             }
-            try LayerMaterializer.setMetadata(of: entry, on: to, isOurs: true)
+            try LayerMaterializer.setMetadata(of: entry, on: to, isNew: true)
         }
     }
 }

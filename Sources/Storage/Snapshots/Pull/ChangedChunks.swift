@@ -16,7 +16,7 @@ struct ChangedChunks: Sendable {
 
     /// Groups those of the `missing` chunks that have `lengthMin` bytes and an old version; empty if that gains too little.
     static func batches(
-        _ missing: [Int], of target: PulledLayer, _ old: OldVersions, lengthMin: Int = 1
+        _ missing: [Int], of target: PulledLayer, _ old: DeltaBases, lengthMin: Int = 1
     ) -> [ChangedChunks] {
         guard !old.layers.isEmpty else { return [] }
         var batches: [ChangedChunks] = []
@@ -87,7 +87,7 @@ protocol ChangePull: Sendable {
     ///
     /// The exchange may break off, as it does without `waits` where the holder serves others first.
     func run(
-        on stream: any PeerStream, of holder: UInt64, waits: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
     ) async throws
 }

@@ -13,12 +13,12 @@ struct DeltaPull: ChangePull {
     private static let savedPercentMin = 25
 
     private let target: PulledLayer
-    private let old: OldVersions
+    private let old: DeltaBases
     private let part: LayerPart?
     private let batches: [ChangedChunks]
 
     /// Nil when there is not enough to gain.
-    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
+    init?(_ missing: [Int], of target: PulledLayer, _ old: DeltaBases, part: LayerPart?) {
         self.target = target
         self.old = old
         self.part = part
@@ -27,18 +27,18 @@ struct DeltaPull: ChangePull {
     }
 
     func run(
-        on stream: any PeerStream, of holder: UInt64, waits: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
     ) async throws {
-        try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { heard in
-            var inbox = HolderInbox(stream, waits: waits)
-            var (whole, came) = (0, 0)
-            try await ask(0, on: stream)
-            var outline = try await self.outline(0, &inbox, heard)
+        try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
+            var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
+            var (whole, received) = (0, 0)
+            try await requestOutline(0, on: stream)
+            var outline = try await self.outline(0, &messages, reportProgress)
             for number in batches.indices {
-                let next = number + 1 < batches.count && Self.pays(number, whole, came) ? number + 1 : nil
+                let next = number + 1 < batches.count && Self.isWorthwhile(number, whole, received) ? number + 1 : nil
                 // While this side reads, the holder does.
-                if let next { try await ask(next, on: stream) }
+                if let next { try await requestOutline(next, on: stream) }
                 let pieces = outline
                 let merge = try await BlockingThread.runPooled { try self.merge(batches[number], pieces, in: store) }
                 if merge.wantedBytes > 0 {
@@ -46,35 +46,35 @@ struct DeltaPull: ChangePull {
                         request: number, batches[number].ranges(part), pieces: merge.wanted)
                     try await stream.send(want.encoded())
                 }
-                if let next { outline = try await self.outline(next, &inbox, heard) }
-                let new = merge.wantedBytes > 0 ? try await self.pack(number, merge, &inbox, heard) : nil
+                if let next { outline = try await self.outline(next, &messages, reportProgress) }
+                let new = merge.wantedBytes > 0 ? try await self.pack(number, merge, &messages, reportProgress) : nil
                 let ordinals = try await BlockingThread.runPooled { try self.store(batches[number], merge, new) }
                 stored(ordinals)
                 let bytes = ordinals.reduce(0) { $0 + target.table.chunks[$1].length }
                 observer.received(holder, Int64(merge.wantedBytes), Int64(new?.encodedBytes ?? 0))
                 observer.deduplicated(Int64(max(0, bytes - merge.wantedBytes)))
-                (whole, came) = (whole + batches[number].bytes, came + merge.wantedBytes)
+                (whole, received) = (whole + batches[number].bytes, received + merge.wantedBytes)
                 // One chunk that is not what its pieces say: the pull finds out who is wrong.
                 guard next != nil, ordinals.count == batches[number].ordinals.count else { return }
             }
         }
     }
 
-    private static func pays(_ number: Int, _ whole: Int, _ came: Int) -> Bool {
-        number < trialBatches || (whole - came) * 100 >= whole * savedPercentMin
+    private static func isWorthwhile(_ number: Int, _ whole: Int, _ received: Int) -> Bool {
+        number < trialBatches || (whole - received) * 100 >= whole * savedPercentMin
     }
 
-    private func ask(_ number: Int, on stream: any PeerStream) async throws {
+    private func requestOutline(_ number: Int, on stream: any PeerStream) async throws {
         try await stream.send(TransferMessage.askOutline(request: number, batches[number].ranges(part)).encoded())
     }
 
     private func outline(
-        _ number: Int, _ inbox: inout HolderInbox, _ heard: ProgressReport
+        _ number: Int, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport
     ) async throws -> [ChunkOutline.Piece] {
-        guard let (message, _) = try await inbox.next({ heard(.waiting) }) else { throw TransferError.endedEarly }
+        guard let (message, _) = try await messages.next({ reportProgress(.waiting) }) else { throw TransferError.endedEarly }
         switch message {
         case .outline(number, let pieces):
-            heard(.answer)
+            reportProgress(.answer)
             return pieces
         case .failure(let why): throw TransferError.refused(why)
         default: throw TransferError.unexpectedMessage("a message that is not outline \(number)")
@@ -82,12 +82,12 @@ struct DeltaPull: ChangePull {
     }
 
     private func pack(
-        _ number: Int, _ merge: ChunkMerge, _ inbox: inout HolderInbox, _ heard: ProgressReport
+        _ number: Int, _ merge: ChunkMerge, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport
     ) async throws -> ReceivedPack {
         var assembler = PackAssembler()
-        while let (message, bytes) = try await inbox.next({ heard(.waiting) }) {
+        while let (message, bytes) = try await messages.next({ reportProgress(.waiting) }) {
             let pack = try assembler.receive(message) { $0 == number ? merge.wantedBytes : nil }
-            heard(pack == nil ? .part(bytes: bytes) : .answer)
+            reportProgress(pack == nil ? .part(bytes: bytes) : .answer)
             if let pack { return pack }
         }
         throw TransferError.endedEarly
@@ -105,10 +105,10 @@ struct DeltaPull: ChangePull {
         var chunks = try PulledLayer.WholeChunks(of: target)
         var stored: [Int] = []
         for (ordinal, chunk) in zip(batch.ownOrdinals(part), merge.chunks(with: bytes)) {
-            let isRight = try chunk.withUnsafeBytes { bytes in
+            let isValid = try chunk.withUnsafeBytes { bytes in
                 Result { () throws(SnapshotError) in try chunks.store(ordinal, bytes) }
             }.get()
-            if isRight { stored.append(ordinal) }
+            if isValid { stored.append(ordinal) }
         }
         return stored
     }

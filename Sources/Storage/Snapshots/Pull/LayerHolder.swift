@@ -26,7 +26,7 @@ package struct PullObserver: Sendable {
     /// Bytes that an earlier pull, cut off, had brought.
     package var resumed: @Sendable (Int64) -> Void = { _ in }
     /// A holder sent other bytes than those that it was asked for.
-    package var lied: @Sendable (_ holder: UInt64) -> Void = { _ in }
+    package var sentCorruptData: @Sendable (_ holder: UInt64) -> Void = { _ in }
     /// A holder could not be had, or not to the end.
     package var failed: @Sendable (_ holder: UInt64, _ why: String) -> Void = { _, _ in }
 
@@ -43,15 +43,15 @@ package struct PullFailure: Error, CustomStringConvertible {
 }
 
 /// What a holder sends on one stream, without its word that it serves others first.
-struct HolderInbox {
+struct HolderMessageReader {
     private let stream: any PeerStream
-    private let waits: Bool
+    private let waitsIfBusy: Bool
     private var isServed: Bool
 
     /// Without `waits` a holder that serves others first is not waited for; `isServed` says that it has answered.
-    init(_ stream: any PeerStream, waits: Bool = true, isServed: Bool = false) {
+    init(_ stream: any PeerStream, waitsIfBusy: Bool = true, isServed: Bool = false) {
         self.stream = stream
-        self.waits = waits
+        self.waitsIfBusy = waitsIfBusy
         self.isServed = isServed
     }
 
@@ -67,7 +67,7 @@ struct HolderInbox {
                 isServed = true
                 return (message, bytes.count)
             }
-            guard waits else { throw TransferError.busy }
+            guard waitsIfBusy else { throw TransferError.busy }
             waiting()
         }
         return nil

@@ -11,13 +11,13 @@ package final class LayerPuller: Sendable {
     /// Holders that work for one pull at once: more add nothing on a link that three fill.
     package static let holdersMax = 4
     /// Entries of manifests that holders told of: few, as only those who read parts of layers ask.
-    private static let toldEntriesMax = 100_000
+    private static let cachedEntriesMax = 100_000
 
     private let store: SnapshotStore
     /// How long a holder is waited for.
     private let limits: TransferLimits
     /// Manifests of layers that are not here, as far as holders have told of them lately.
-    private let told = Mutex(ManifestCache(entriesMax: toldEntriesMax))
+    private let manifestCache = Mutex(LayerManifestCache(entriesMax: cachedEntriesMax))
 
     /// Several pullers of one store take turns; each remembers for itself what holders told it.
     package init(into store: SnapshotStore, limits: TransferLimits = TransferLimits()) {
@@ -36,8 +36,8 @@ package final class LayerPuller: Sendable {
     package func pull(
         _ id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws {
-        try await once(id) { directory in try await pull(id, nil, from: holders, in: directory, observer) }
-        told.withLock { $0.remove(id) }
+        try await pullOnce(id) { directory in try await pull(id, nil, from: holders, in: directory, observer) }
+        manifestCache.withLock { $0.remove(id) }
     }
 
     /// Fetches a part of a layer from holders of the whole, as a layer of its own; the whole is not here afterwards.
@@ -46,7 +46,7 @@ package final class LayerPuller: Sendable {
     package func pull(
         _ part: LayerPart, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws {
-        try await once(part.manifest.id) { directory in
+        try await pullOnce(part.manifest.id) { directory in
             try await pull(part.whole, part, from: holders, in: directory, observer)
         }
     }
@@ -57,19 +57,19 @@ package final class LayerPuller: Sendable {
     package func manifest(
         of id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws -> LayerManifest {
-        if let known = told.withLock({ $0[id] }) { return known }
+        if let known = manifestCache.withLock({ $0[id] }) { return known }
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
         let answer = try await askManifest(of: id, from: &candidates, asked: holders.count, observer)
         answer.stream.reset()
-        told.withLock { $0.insert(answer.manifest) }
+        manifestCache.withLock { $0.insert(answer.manifest) }
         return answer.manifest
     }
 
     /// Calls `pull` with the directory of layer `id` unless the layer is here, or comes by another pull.
-    private func once(_ id: Digest, _ pull: (_ directory: String) async throws -> Void) async throws {
+    private func pullOnce(_ id: Digest, _ pull: (_ directory: String) async throws -> Void) async throws {
         while true {
             if store.contains(id) { return }
-            guard await store.partialPulls.waitForOther(id) else { break }
+            guard await store.partialPulls.waitForRunningPull(id) else { break }
             try Task.checkCancellation()
         }
         defer { store.partialPulls.end(id) }
@@ -96,7 +96,7 @@ package final class LayerPuller: Sendable {
         let manifest: LayerManifest
         if let part {
             manifest = part.manifest
-        } else if let known = stagedManifest(id, in: directory) ?? told.withLock({ $0[id] }) {
+        } else if let known = stagedManifest(id, in: directory) ?? manifestCache.withLock({ $0[id] }) {
             manifest = known
         } else {
             let answer = try await askManifest(
@@ -108,7 +108,7 @@ package final class LayerPuller: Sendable {
             let answered = ContinuousClock.now
             let target = try await BlockingThread.runPooled { [self] in try stage(manifest, in: directory) }
             async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
-            var (missing, old) = try await BlockingThread.runPooled { [self] in try settle(target, observer) }
+            var (missing, old) = try await BlockingThread.runPooled { [self] in try reuseLocalChunks(target, observer) }
             if let idle = first, ContinuousClock.now - answered > limits.servedIdle / 2 {
                 // The holder may be about to end a stream on which nothing was asked for that long.
                 idle.stream.reset()
@@ -149,7 +149,7 @@ package final class LayerPuller: Sendable {
     ///
     /// When it does not work, also with a holder that knows nothing of patches or outlines, the pull does without.
     private func fetchChanges(
-        _ delta: any ChangePull, _ old: OldVersions, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
+        _ delta: any ChangePull, _ old: DeltaBases, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
         _ candidates: inout [LayerHolder], _ observer: PullObserver
     ) async throws -> Set<Int> {
         // Those that were removed meanwhile are read in vain, which costs their bytes.
@@ -161,10 +161,10 @@ package final class LayerPuller: Sendable {
         guard let current = first else { return [] }
         let stored = Mutex<Set<Int>>([])
         // Rather whole chunks from a holder that serves now.
-        let waits = !candidates.contains(where: \.isKnown)
+        let waitsIfBusy = !candidates.contains(where: \.isKnown)
         do {
             try await delta.run(
-                on: current.stream, of: current.holder.id, waits: waits, in: store, limits, observer
+                on: current.stream, of: current.holder.id, waitsIfBusy: waitsIfBusy, in: store, limits, observer
             ) { ordinals in
                 stored.withLock { $0.formUnion(ordinals) }
             }
@@ -175,7 +175,7 @@ package final class LayerPuller: Sendable {
             current.stream.reset()
             first = nil
             if let error = error as? TransferError, error.isLie {
-                observer.lied(current.holder.id)
+                observer.sentCorruptData(current.holder.id)
                 candidates.append(current.holder)
             } else {
                 candidates.insert(current.holder, at: 0)
@@ -197,19 +197,19 @@ package final class LayerPuller: Sendable {
     }
 
     /// Finds what is here already; returns the ordinals of what is not, and what they may have been before.
-    private func settle(
+    private func reuseLocalChunks(
         _ target: PulledLayer, _ observer: PullObserver
-    ) throws -> (missing: [Int], old: OldVersions) {
-        var isThere = try target.present()
-        let resumed = isThere.indices.reduce(0) { $0 + (isThere[$1] ? Int64(target.table.chunks[$1].length) : 0) }
+    ) throws -> (missing: [Int], old: DeltaBases) {
+        var isPresent = try target.present()
+        let resumed = isPresent.indices.reduce(0) { $0 + (isPresent[$1] ? Int64(target.table.chunks[$1].length) : 0) }
         if resumed > 0 { observer.resumed(resumed) }
-        let local = try LocalChunks(target.table, isMissing: isThere.map { !$0 }, in: store)
+        let local = try LocalChunks(target.table, isMissing: isPresent.map { !$0 }, in: store)
         let layers = Array(Set(local.sources.map(\.layer))).filter { (try? store.pin([$0])) != nil }
         defer { store.unpin(layers) }
         let copied = try local.copy(to: target, in: store)
-        for ordinal in copied.ordinals { isThere[ordinal] = true }
+        for ordinal in copied.ordinals { isPresent[ordinal] = true }
         if copied.bytes > 0 { observer.deduplicated(copied.bytes) }
-        return (isThere.indices.filter { !isThere[$0] }, OldVersions(local, of: target, in: store))
+        return (isPresent.indices.filter { !isPresent[$0] }, DeltaBases(local, of: target, in: store))
     }
 
     /// Asks one holder after the other for the manifest; those that were asked are taken from `candidates`.
@@ -223,11 +223,11 @@ package final class LayerPuller: Sendable {
         while !candidates.isEmpty {
             try Task.checkCancellation()
             let holder = candidates.removeFirst()
-            let waits = busy.contains(holder.id) || !candidates.contains(where: \.isKnown)
+            let waitsIfBusy = busy.contains(holder.id) || !candidates.contains(where: \.isKnown)
             do {
                 let stream = try await holder.open()
                 do {
-                    let manifest = try await askManifest(of: id, on: stream, waits: waits)
+                    let manifest = try await askManifest(of: id, on: stream, waitsIfBusy: waitsIfBusy)
                     return (manifest, holder, stream)
                 } catch {
                     stream.reset()
@@ -239,7 +239,7 @@ package final class LayerPuller: Sendable {
                 candidates.insert(holder, at: place)
             } catch {
                 try Task.checkCancellation()
-                if let error = error as? TransferError, error.isLie { observer.lied(holder.id) }
+                if let error = error as? TransferError, error.isLie { observer.sentCorruptData(holder.id) }
                 reason = "\(error)"
                 observer.failed(holder.id, reason)
             }
@@ -248,25 +248,25 @@ package final class LayerPuller: Sendable {
     }
 
     private func askManifest(
-        of id: Digest, on stream: any PeerStream, waits: Bool
+        of id: Digest, on stream: any PeerStream, waitsIfBusy: Bool
     ) async throws -> LayerManifest {
         let limits = limits
-        return try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { heard in
+        return try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
             try await stream.send(TransferMessage.askManifest.encoded())
-            var inbox = HolderInbox(stream, waits: waits)
+            var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
             var pull = ManifestPull(id)
             var assembler = PackAssembler()
-            while let (message, bytes) = try await inbox.next({ heard(.waiting) }) {
+            while let (message, bytes) = try await messages.next({ reportProgress(.waiting) }) {
                 if case .manifest(let total) = message {
                     try pull.begin(total: total)
-                    heard(.answer)
+                    reportProgress(.answer)
                     continue
                 }
                 guard let pack = try assembler.receive(message, expected: { pull.expected($0) }) else {
-                    heard(.part(bytes: bytes))
+                    reportProgress(.part(bytes: bytes))
                     continue
                 }
-                heard(.answer)
+                reportProgress(.answer)
                 if let manifest = try pull.receive(ReceivedPack.inOnePiece(pack.plainParts())) { return manifest }
             }
             throw TransferError.endedEarly

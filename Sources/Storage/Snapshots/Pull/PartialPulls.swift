@@ -30,7 +30,7 @@ package final class PartialPulls: Sendable {
 
     /// False when nobody else pulls the layer, and this caller is now the one who does, until `end`; true when another's
     /// pull ended, or the task was cancelled.
-    func waitForOther(_ layer: Digest) async -> Bool {
+    func waitForRunningPull(_ layer: Digest) async -> Bool {
         let ticket = state.withLock { state in
             state.lastTicket += 1
             return state.lastTicket

@@ -16,7 +16,7 @@ struct PatchPull: ChangePull {
     private let coder = ZstdCoder()
 
     /// Nil when there is not enough to gain.
-    init?(_ missing: [Int], of target: PulledLayer, _ old: OldVersions, part: LayerPart?) {
+    init?(_ missing: [Int], of target: PulledLayer, _ old: DeltaBases, part: LayerPart?) {
         self.target = target
         self.part = part
         batches = ChangedChunks.batches(missing, of: target, old)
@@ -24,11 +24,11 @@ struct PatchPull: ChangePull {
     }
 
     func run(
-        on stream: any PeerStream, of holder: UInt64, waits: Bool, in store: SnapshotStore, _ limits: TransferLimits,
+        on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void
     ) async throws {
-        try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { heard in
-            var inbox = HolderInbox(stream, waits: waits)
+        try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress in
+            var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
             var waiting = Array(batches.indices)[...]
             var asked: [Int] = []
             while true {
@@ -40,7 +40,7 @@ struct PatchPull: ChangePull {
                 guard !asked.isEmpty else { return }
                 let number = asked.removeFirst()
                 let batch = batches[number]
-                guard let pack = try await pack(number, &inbox, heard) else {
+                guard let pack = try await pack(number, &messages, reportProgress) else {
                     waiting.removeAll { batches[$0].base.layer == batch.base.layer }
                     continue
                 }
@@ -55,16 +55,16 @@ struct PatchPull: ChangePull {
     }
 
     /// Nil when the holder cannot read the base.
-    private func pack(_ number: Int, _ inbox: inout HolderInbox, _ heard: ProgressReport) async throws -> ReceivedPack?
+    private func pack(_ number: Int, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport) async throws -> ReceivedPack?
     {
         var assembler = PackAssembler()
-        while let (message, bytes) = try await inbox.next({ heard(.waiting) }) {
+        while let (message, bytes) = try await messages.next({ reportProgress(.waiting) }) {
             if message == .noBase(request: number) {
-                heard(.answer)
+                reportProgress(.answer)
                 return nil
             }
             let pack = try assembler.receive(message) { $0 == number ? batches[number].bytes : nil }
-            heard(pack == nil ? .part(bytes: bytes) : .answer)
+            reportProgress(pack == nil ? .part(bytes: bytes) : .answer)
             if let pack { return pack }
         }
         throw TransferError.endedEarly

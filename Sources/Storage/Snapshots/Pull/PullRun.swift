@@ -6,7 +6,7 @@ internal import Transfer
 /// Carries out a `PullPlan`: streams to holders, checks on threads of their own.
 final class PullRun: Sendable {
     /// How often silent holders are looked for.
-    private static let tick = Duration.milliseconds(500)
+    private static let checkInterval = Duration.milliseconds(500)
     /// Packs of one holder that are checked or wait for it; together with what the stream buffers this bounds its memory.
     ///
     /// More than there are processors here, so that none waits for the next pack to come whole.
@@ -69,7 +69,7 @@ final class PullRun: Sendable {
                     }
                 }
                 group.addTask {
-                    while !self.isOver, (try? await Task.sleep(for: Self.tick)) != nil { self.handle(.tick) }
+                    while !self.isOver, (try? await Task.sleep(for: Self.checkInterval)) != nil { self.handle(.tick) }
                     return .timer
                 }
                 if let first { begin(first.holder, first.stream) }
@@ -126,7 +126,7 @@ final class PullRun: Sendable {
                     return state.sessions.removeValue(forKey: number)
                 }
                 guard let session else { continue }
-                if reason == .lied { observer.lied(session.holder) }
+                if reason == .lied { observer.sentCorruptData(session.holder) }
                 session.stream.reset()
             case .finished: stop(nil)
             // Sessions that end make room for other holders.
@@ -145,12 +145,12 @@ final class PullRun: Sendable {
             defer { stream.reset() }
             let (requests, continuation) = AsyncStream.makeStream(of: PullPlan.Request.self)
             defer { continuation.finish() }
-            let isWelcome = state.withLock { state in
+            let isRegistered = state.withLock { state in
                 guard !state.isOver else { return false }
                 state.sessions[number] = Session(holder: holder.id, stream: stream, requests: continuation)
                 return true
             }
-            guard isWelcome else { return }
+            guard isRegistered else { return }
             handle(.joined(number))
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {
@@ -159,7 +159,7 @@ final class PullRun: Sendable {
                     }
                 }
                 defer { continuation.finish() }
-                try await receive(number, holder.id, HolderInbox(stream, isServed: opened != nil))
+                try await receive(number, holder.id, HolderMessageReader(stream, isServed: opened != nil))
             }
         } catch {
             let (isOver, works, why) = state.withLock { state in
@@ -169,7 +169,7 @@ final class PullRun: Sendable {
             }
             if !isOver {
                 // One that the plan has dropped is not expected to send anything; if it lied, that has been told.
-                if works, let error = error as? TransferError, error.isLie { observer.lied(holder.id) }
+                if works, let error = error as? TransferError, error.isLie { observer.sentCorruptData(holder.id) }
                 observer.failed(holder.id, why)
             }
         }
@@ -177,7 +177,7 @@ final class PullRun: Sendable {
         handle(.left(number))
     }
 
-    private func receive(_ number: Int, _ holder: UInt64, _ messages: HolderInbox) async throws {
+    private func receive(_ number: Int, _ holder: UInt64, _ messages: HolderMessageReader) async throws {
         try await withThrowingTaskGroup(of: Void.self) { checks in
             var running = 0
             var assembler = PackAssembler()

@@ -82,9 +82,9 @@ final class PulledLayer: Sendable {
         for (ordinal, offset) in chunks {
             let chunk = table.chunks[ordinal]
             let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<chunk.length])
-            let isThere = try Self.fill(
+            let isPresent = try Self.fill(
                 bytes, from: file, at: offset, size: Int64(status.st_size), manifest.entries[entry])
-            if !isThere || Digest.of(UnsafeRawBufferPointer(bytes)) != chunk.digest { missing.append(ordinal) }
+            if !isPresent || Digest.of(UnsafeRawBufferPointer(bytes)) != chunk.digest { missing.append(ordinal) }
         }
         return missing
     }
@@ -232,7 +232,7 @@ private struct ChunkWriter: ~Copyable {
         let file = try open(place.entry)
         // What a damaged layer had behind it.
         if !isFresh, ftruncate(file.number, off_t(size)) != 0 { throw .last("ftruncate", entry.displayPath) }
-        try LayerMaterializer.setMetadata(of: entry, on: file, isOurs: isFresh)
+        try LayerMaterializer.setMetadata(of: entry, on: file, isNew: isFresh)
         return true
     }
 

@@ -8,19 +8,19 @@ typealias ProgressReport = @Sendable (ProgressWatch.Sign) -> Void
 /// Runs an exchange; resets its stream and throws `failure` when the peer stalls by `limits`.
 func withStallGuard<Value: Sendable>(
     on stream: any PeerStream, _ limits: TransferLimits, failure: TransferError,
-    _ body: @escaping @Sendable (_ heard: @escaping ProgressReport) async throws -> Value
+    _ body: @escaping @Sendable (_ reportProgress: @escaping ProgressReport) async throws -> Value
 ) async throws -> Value {
-    let signs = SignsOfProgress(limits)
+    let monitor = ProgressMonitor(limits)
     return try await withThrowingTaskGroup(of: Value?.self) { group in
         group.addTask {
             try await withTaskCancellationHandler {
-                try await body { signs.note($0) }
+                try await body { monitor.note($0) }
             } onCancel: {
                 stream.reset()
             }
         }
         group.addTask {
-            while let pause = signs.untilNextLook() { try await Task.sleep(for: pause) }
+            while let pause = monitor.timeUntilNextCheck() { try await Task.sleep(for: pause) }
             return nil
         }
         defer { group.cancelAll() }
@@ -30,9 +30,9 @@ func withStallGuard<Value: Sendable>(
 }
 
 /// A `ProgressWatch` on this process's clock, which several tasks tell.
-private final class SignsOfProgress: Sendable {
+private final class ProgressMonitor: Sendable {
     /// Looking more often than this costs more than it finds.
-    private static let pauseMin = Duration.milliseconds(1)
+    private static let checkIntervalMin = Duration.milliseconds(1)
 
     private let clock = ContinuousClock()
     private let start = ContinuousClock().now
@@ -48,10 +48,10 @@ private final class SignsOfProgress: Sendable {
     }
 
     /// Nil when the peer has stalled.
-    func untilNextLook() -> Duration? {
+    func timeUntilNextCheck() -> Duration? {
         let now = now
         return watch.withLock { watch in
-            watch.isStalled(at: now) ? nil : max(Self.pauseMin, watch.nextLook - now)
+            watch.isStalled(at: now) ? nil : max(Self.checkIntervalMin, watch.nextLook - now)
         }
     }
 }

@@ -35,7 +35,7 @@ package struct DirectoryScan: Sendable {
             var scanner = TreeScanner(form: .exact)
             (scanner.known, scanner.spool) = (known, spool.map { "\($0)/\(pass)" })
             scanner.filter = { path, _ in path != MountReplica.indexName }
-            scanner.objection = Self.objection(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
+            scanner.rejectionReason = Self.rejectionReason(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
             try scanner.scan(FileDescriptor.directory(path))
             var entries = scanner.entries
             entries[entries.count - 1].attributes.removeAll { $0.name.starts(with: Self.notePrefix) }
@@ -49,7 +49,7 @@ package struct DirectoryScan: Sendable {
         (manifest, digests, self.files, self.inodes) = (last, known, files, inodes)
     }
 
-    private static func objection(
+    private static func rejectionReason(
         bytesMax: Int64, entriesMax: Int, _ isStopped: @escaping @Sendable () -> Bool
     ) -> (LayerEntry) -> String? {
         var (bytesLeft, entriesLeft) = (bytesMax, entriesMax)

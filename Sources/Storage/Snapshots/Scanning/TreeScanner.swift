@@ -29,7 +29,7 @@ struct TreeScanner {
     /// Whether a path belongs to the layer; a directory that does not is not entered.
     var filter: (([UInt8], _ isDirectory: Bool) -> Bool)?
     /// Why the scan should fail at an entry, if it should; no file has been read by then.
-    var objection: ((LayerEntry) -> String?)?
+    var rejectionReason: ((LayerEntry) -> String?)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
     /// Contents known from the layers that files were copied from.
@@ -168,7 +168,7 @@ struct TreeScanner {
         }
         let isBare = spool == nil && type == S_IFREG && Self.hasNoAttributes(name, in: directory)
         let entry = try entry(at: path, status, attributesOf: isBare ? nil : directory.procPath(name), directory)
-        if let why = objection?(entry) { throw .unsupported(path: entry.displayPath, why) }
+        if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
             let inode = Inode(device: UInt64(status.st_dev), number: UInt64(status.st_ino))
             groups[inode, default: []].append(entries.count)

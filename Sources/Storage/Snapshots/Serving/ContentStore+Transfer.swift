@@ -17,13 +17,13 @@ extension ContentStore {
             await stream.finish()
             throw error
         }
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servedIdle)) { heard in
+        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servedIdle)) { reportProgress in
             var position: Int64 = 0
             repeat {
                 let bytes = try reader.bytes(at: position, count: TransferMessage.payloadBytesMax)
                 let message = position == 0 ? TransferMessage.head(total: reader.size, bytes[...]) : .part(bytes[...])
                 try await stream.send(message.encoded())
-                heard(.answer)
+                reportProgress(.answer)
                 position += Int64(bytes.count)
             } while position < reader.size
         }
@@ -37,7 +37,7 @@ extension ContentStore {
     /// Without `waits` a peer that serves others first is not waited for. `counting` is told the bytes as they come.
     /// - Throws: `TransferError`, `.busy` instead of waiting, what the stream throws, `ContentStoreError`.
     package func pullBlob(
-        _ digest: Digest, from stream: any PeerStream, waits: Bool = true, limits: TransferLimits = TransferLimits(),
+        _ digest: Digest, from stream: any PeerStream, waitsIfBusy: Bool = true, limits: TransferLimits = TransferLimits(),
         counting: @escaping @Sendable (Int64) -> Void = { _ in }
     ) async throws {
         guard !contains(digest) else {
@@ -47,12 +47,12 @@ extension ContentStore {
         do {
             await stream.finish()
             let writer = try ingest()
-            try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { heard -> Void in
+            try await withStallGuard(on: stream, limits, failure: .stalled(limits)) { reportProgress -> Void in
                 var pull = BlobPull(digest)
-                var inbox = HolderInbox(stream, waits: waits)
-                while let (message, count) = try await inbox.next({ heard(.waiting) }) {
+                var messages = HolderMessageReader(stream, waitsIfBusy: waitsIfBusy)
+                while let (message, count) = try await messages.next({ reportProgress(.waiting) }) {
                     let (bytes, isLast) = try pull.receive(message)
-                    heard(.part(bytes: count))
+                    reportProgress(.part(bytes: count))
                     try writer.write(bytes)
                     counting(Int64(bytes.count))
                     if isLast { return }

@@ -42,23 +42,23 @@ package struct LayerServer: Sendable {
     private func serve(
         _ id: Digest, on stream: any PeerStream, _ counting: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servedIdle)) { heard in
-            try await answer(id, on: stream, heard, counting)
+        try await withStallGuard(on: stream, limits.whileServing, failure: .idle(limits.servedIdle)) { reportProgress in
+            try await answer(id, on: stream, reportProgress, counting)
         }
         await stream.finish()
     }
 
     private func answer(
-        _ id: Digest, on stream: any PeerStream, _ heard: @escaping ProgressReport,
+        _ id: Digest, on stream: any PeerStream, _ reportProgress: @escaping ProgressReport,
         _ counting: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let handoff = BoundedChannel<Outgoing>(capacity: 1)
+        let handoff = BoundedChannel<OutgoingPack>(capacity: 1)
         let packer = OutgoingPacker(id, of: store)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 defer { handoff.finish() }
                 while let bytes = try await stream.receive() {
-                    heard(.answer)
+                    reportProgress(.answer)
                     let request = try TransferMessage(decoding: bytes)
                     for reply in try await BlockingThread.runPooled({ try packer.replies(to: request) }) {
                         guard try await handoff.send(reply) else { return }
@@ -74,7 +74,7 @@ package struct LayerServer: Sendable {
                     let start = clock.now
                     for message in next.messages {
                         try await stream.send(message)
-                        heard(.answer)
+                        reportProgress(.answer)
                     }
                     let seconds = (clock.now - start).inSeconds
                     packer.sent(next, seconds: seconds, linkRate: await stream.linkRate())

@@ -4,7 +4,7 @@ internal import Synchronization
 internal import Transfer
 
 /// Messages of a pack, ready to be sent.
-struct Outgoing: Sendable {
+struct OutgoingPack: Sendable {
     var messages: [[UInt8]]
     var bytes: Int
     var contentBytes: Int
@@ -27,7 +27,7 @@ final class OutgoingPacker: Sendable {
         self.store = store
     }
 
-    func replies(to message: TransferMessage) throws -> [Outgoing] {
+    func replies(to message: TransferMessage) throws -> [OutgoingPack] {
         switch message {
         case .askManifest: try manifestMessages()
         case .want(let request, let ranges): [try pack(request, ranges)]
@@ -39,12 +39,12 @@ final class OutgoingPacker: Sendable {
     }
 
     /// The manifest as it is on disk: the puller decodes it while this side does.
-    func manifestMessages() throws -> [Outgoing] {
+    func manifestMessages() throws -> [OutgoingPack] {
         guard let encoded = try store.directory(of: id).encodedManifest(of: id) else {
             throw SnapshotError.corruptLayer(id, "its manifest cannot be used")
         }
         let head = TransferMessage.manifest(total: Int64(encoded.count)).encoded()
-        var messages = [Outgoing(messages: [head], bytes: 0, contentBytes: 0)]
+        var messages = [OutgoingPack(messages: [head], bytes: 0, contentBytes: 0)]
         var position = 0
         while position < encoded.count {
             let end = min(encoded.count, position + TransferMessage.packBytesMax)
@@ -67,7 +67,7 @@ final class OutgoingPacker: Sendable {
         }
     }
 
-    func pack(_ request: Int, _ ranges: [Range<Int>]) throws -> Outgoing {
+    func pack(_ request: Int, _ ranges: [Range<Int>]) throws -> OutgoingPack {
         let served = try chunks()
         let chunks = try served.wanted(ranges)
         let bytes = chunks.reduce(0) { $0 + $1.length }
@@ -77,7 +77,7 @@ final class OutgoingPacker: Sendable {
             let messages = try reader.messages(of: chunks, bytesMax: TransferMessage.payloadBytesMax) {
                 $0 == 0 ? head : Self.partHead
             }
-            return Outgoing(messages: messages, bytes: bytes, contentBytes: bytes)
+            return OutgoingPack(messages: messages, bytes: bytes, contentBytes: bytes)
         }
         return try coder.encode(bytes, level: level) { buffer in
             try reader.read(chunks, into: buffer)
@@ -87,7 +87,7 @@ final class OutgoingPacker: Sendable {
     }
 
     /// A pack that is compressed with `base` as its prefix, or the word that the base is not here.
-    func patch(_ request: Int, _ ranges: [Range<Int>], _ base: PatchBase) throws -> Outgoing {
+    func patch(_ request: Int, _ ranges: [Range<Int>], _ base: PatchBase) throws -> OutgoingPack {
         let served = try chunks()
         let chunks = try served.wanted(ranges)
         let bytes = chunks.reduce(0) { $0 + $1.length }
@@ -102,22 +102,22 @@ final class OutgoingPacker: Sendable {
                     request, frame == nil ? .plain : .zstd, encoded, of: plain.count, content: encoded.count)
             }
         } catch is MissingBase {
-            return Outgoing(messages: [TransferMessage.noBase(request: request).encoded()], bytes: 0, contentBytes: 0)
+            return OutgoingPack(messages: [TransferMessage.noBase(request: request).encoded()], bytes: 0, contentBytes: 0)
         }
     }
 
     private struct MissingBase: Error {}
 
     /// What chunks are made of.
-    func outline(_ request: Int, _ ranges: [Range<Int>]) throws -> Outgoing {
+    func outline(_ request: Int, _ ranges: [Range<Int>]) throws -> OutgoingPack {
         var pieces: [ChunkOutline.Piece] = []
         _ = try outlined(ranges) { pieces += ChunkOutline.pieces(of: $0) }
         let message = TransferMessage.outline(request: request, pieces).encoded()
-        return Outgoing(messages: [message], bytes: message.count, contentBytes: 0)
+        return OutgoingPack(messages: [message], bytes: message.count, contentBytes: 0)
     }
 
     /// Pieces of chunks.
-    func pieces(_ request: Int, _ ranges: [Range<Int>], _ wanted: [Range<Int>]) throws -> Outgoing {
+    func pieces(_ request: Int, _ ranges: [Range<Int>], _ wanted: [Range<Int>]) throws -> OutgoingPack {
         var lengths: [Int] = []
         let plain = try outlined(ranges) { lengths += ChunkOutline.lengths(of: $0) }
         var bytes: [UInt8] = []
@@ -143,7 +143,7 @@ final class OutgoingPacker: Sendable {
     }
 
     /// Takes what was measured when a pack had gone; `linkRate` is nil when the stream does not know it.
-    func sent(_ outgoing: Outgoing, seconds: Double, linkRate: LinkRate?) {
+    func sent(_ outgoing: OutgoingPack, seconds: Double, linkRate: LinkRate?) {
         guard outgoing.contentBytes > 0 else { return }
         choice.withLock { choice in
             if let linkRate {
@@ -166,7 +166,7 @@ final class OutgoingPacker: Sendable {
 
     private func encode(
         _ request: Int, _ plain: ArraySlice<UInt8>, level: Int32?, contentBytes: Int
-    ) throws -> Outgoing {
+    ) throws -> OutgoingPack {
         try coder.encode(plain.count, level: level) { buffer in
             buffer.copyBytes(from: plain)
         } use: { plain, frame in
@@ -180,7 +180,7 @@ final class OutgoingPacker: Sendable {
     private func outgoing(
         _ request: Int, _ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?, isTried: Bool,
         contentBytes: Int
-    ) -> Outgoing {
+    ) -> OutgoingPack {
         var encoded = plain
         var coding = TransferMessage.Coding.plain
         if isTried {
@@ -193,7 +193,7 @@ final class OutgoingPacker: Sendable {
     private static func outgoing(
         _ request: Int, _ coding: TransferMessage.Coding, _ encoded: UnsafeRawBufferPointer, of plainBytes: Int,
         content contentBytes: Int
-    ) -> Outgoing {
+    ) -> OutgoingPack {
         var messages: [[UInt8]] = []
         var position = 0
         repeat {
@@ -206,6 +206,6 @@ final class OutgoingPacker: Sendable {
             messages.append(message)
             position = end
         } while position < encoded.count
-        return Outgoing(messages: messages, bytes: encoded.count, contentBytes: contentBytes)
+        return OutgoingPack(messages: messages, bytes: encoded.count, contentBytes: contentBytes)
     }
 }

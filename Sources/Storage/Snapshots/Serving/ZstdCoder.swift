@@ -8,7 +8,7 @@ internal import Transfer
 /// each pack took a sixth of a holder's processor time.
 // @unchecked: context and memory are touched by who has the turn only, and not after it.
 final class ZstdCoder: @unchecked Sendable {
-    private let turn = Mutex(())
+    private let lock = Mutex(())
     private let context = ZSTD_createCCtx()
     private lazy var patches = PatchCoder()
     private var plain = UnsafeMutableRawBufferPointer(start: nil, count: 0)
@@ -34,7 +34,7 @@ final class ZstdCoder: @unchecked Sendable {
         _ count: Int, level: Int32?, prefixBytes: Int = 0, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
     ) throws -> Result {
-        try turn.withLock { _ in
+        try lock.withLock { _ in
             Self.reserve(prefixBytes + count, in: &plain)
             Self.reserve(ZSTD_compressBound(count), in: &encoded)
             try fill(UnsafeMutableRawBufferPointer(rebasing: plain[..<(prefixBytes + count)]))
@@ -60,7 +60,7 @@ final class ZstdCoder: @unchecked Sendable {
         _ frame: ArraySlice<UInt8>, count: Int, prefixBytes: Int, fill: (UnsafeMutableRawBufferPointer) -> Bool,
         use: (UnsafeRawBufferPointer) throws -> Result
     ) throws -> Result? {
-        try turn.withLock { _ in
+        try lock.withLock { _ in
             Self.reserve(prefixBytes + count, in: &plain)
             let prefix = UnsafeMutableRawBufferPointer(rebasing: plain[..<prefixBytes])
             let pack = UnsafeMutableRawBufferPointer(rebasing: plain[prefixBytes..<prefixBytes + count])

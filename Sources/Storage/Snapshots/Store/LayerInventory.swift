@@ -23,7 +23,7 @@ struct LayerInventory: Sendable {
     mutating func found(_ layers: [Digest]) {
         let new = layers.filter { sizes[$0] == nil }
         for layer in new { sizes.updateValue(nil, forKey: layer) }
-        for layer in new.suffix(Self.recentMax) { note(layer) }
+        for layer in new.suffix(Self.recentMax) { touch(layer) }
     }
 
     func unknown(of layers: [Digest]) -> [Digest] { layers.filter { sizes[$0] == nil } }
@@ -34,15 +34,15 @@ struct LayerInventory: Sendable {
     /// A layer has come, or its size is known now.
     mutating func add(_ layer: Digest, bytes size: Int64) {
         let known = sizes.updateValue(size, forKey: layer)
-        if known == nil { note(layer) }
+        if known == nil { touch(layer) }
         bytes += size - ((known ?? nil) ?? 0)
     }
 
     /// Tells the size of a layer if it is here; those that are told last count as made last.
-    mutating func learn(_ layer: Digest, bytes size: Int64) {
+    mutating func setSize(of layer: Digest, bytes size: Int64) {
         guard let known = sizes[layer], known == nil else { return }
         add(layer, bytes: size)
-        note(layer)
+        touch(layer)
     }
 
     mutating func remove(_ layer: Digest) {
@@ -54,7 +54,7 @@ struct LayerInventory: Sendable {
     func size(of layer: Digest) -> Int64? { sizes[layer] ?? nil }
 
     /// Notes that a layer was made or used.
-    mutating func note(_ layer: Digest) {
+    mutating func touch(_ layer: Digest) {
         guard latest.last != layer else { return }
         latest.append(layer)
         if latest.count > 2 * Self.recentMax { latest.removeFirst(Self.recentMax) }
@@ -76,7 +76,7 @@ extension SnapshotStore {
     package func bytes(of layer: Digest) throws -> Int64 {
         if let known = withInventory({ $0.size(of: layer) }) { return known }
         let bytes = try manifest(of: layer).contentBytes
-        withInventory { $0.learn(layer, bytes: bytes) }
+        withInventory { $0.setSize(of: layer, bytes: bytes) }
         return bytes
     }
 
@@ -86,15 +86,15 @@ extension SnapshotStore {
     package func diskBytes(of layer: Digest) -> Int64 { DiskShare.ofUnchanging(directory(of: layer).path) }
 
     /// Notes that files of a layer have got names in another tree, with which it shares their bytes from now on.
-    package func noteLinks(to layer: Digest) { DiskShare.forget(directory(of: layer).path) }
+    package func invalidateDiskUsage(to layer: Digest) { DiskShare.forget(directory(of: layer).path) }
 
     /// Layers on this node, and the bytes of content of those whose size is known; reads nothing.
     package var totals: (layers: Int, bytes: Int64) { withInventory { ($0.count, $0.bytes) } }
 
     /// Tells the sizes of layers, in the order in which they were made, so that their manifests need not be read.
-    package func learn(_ sizes: [(layer: Digest, bytes: Int64)]) {
+    package func setSizes(_ sizes: [(layer: Digest, bytes: Int64)]) {
         withInventory { inventory in
-            for (layer, bytes) in sizes { inventory.learn(layer, bytes: bytes) }
+            for (layer, bytes) in sizes { inventory.setSize(of: layer, bytes: bytes) }
         }
     }
 

@@ -4,7 +4,7 @@ internal import Synchronization
 internal import Transfer
 
 /// A writable tree over a chain: an overlay mount that `SnapshotStore.commit` turns into a layer.
-package final class WorkSnapshot: Sendable {
+package final class ActiveSnapshot: Sendable {
     /// The mounted root directory.
     package let path: String
     package let chain: LayerChain

@@ -32,15 +32,15 @@ extension SnapshotStore {
             var copy = TreeCopy(manifest: whole, files: scan?.files ?? FileLocations(), isStopped: isStopped)
             copy.files.add(content, at: Array("index".utf8), in: scratch)
             for layer in layers {
-                copy.donors.append((try manifest(of: layer), contentPath(of: layer)))
+                copy.linkSources.append((try manifest(of: layer), contentPath(of: layer)))
                 copy.files.add(try manifest(of: layer), at: contentPath(of: layer))
-                noteLinks(to: layer)
+                invalidateDiskUsage(to: layer)
             }
             if !contains(whole.id) {
                 let staging = try makeStaging()
                 defer { staging.remove() }
                 try copy.make(in: staging.layer.contentPath)
-                try sealSoon(staging.layer, as: whole)
+                try sealDeferringSync(staging.layer, as: whole)
             }
             return LayerDescriptor(id: whole.id, bytes: whole.contentBytes)
         }

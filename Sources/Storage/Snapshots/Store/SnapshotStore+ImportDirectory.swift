@@ -28,7 +28,7 @@ extension SnapshotStore {
         let manifest = try layerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
         let descriptor = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
         guard !contains(manifest.id) else {
-            remember(manifest)
+            cache(manifest)
             return DirectoryImport(layer: descriptor, digests: scanner.digests, filesRead: scanner.filesRead)
         }
         let staging = try makeStaging()

@@ -17,7 +17,7 @@ extension SnapshotStore {
     ) throws(SnapshotError) {
         guard !contains(manifest.id) else {
             FileTree.remove(directory.path)
-            remember(manifest)
+            cache(manifest)
             return
         }
         try directory.write(manifest)
@@ -29,7 +29,7 @@ extension SnapshotStore {
             try writes.sync(directory.path, disk)
         }
         try publish(directory, as: manifest)
-        remember(manifest)
+        cache(manifest)
     }
 
     /// Moves a layer that has come from peers into place; a large one is written back to the disk later.
@@ -40,7 +40,7 @@ extension SnapshotStore {
     }
 
     /// Moves a layer that can be made again into place; a large one is written back to the disk later.
-    func sealSoon(_ directory: LayerDirectory, as manifest: LayerManifest) throws(SnapshotError) {
+    func sealDeferringSync(_ directory: LayerDirectory, as manifest: LayerManifest) throws(SnapshotError) {
         guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(directory, as: manifest) }
         try directory.write(manifest)
         try directory.markUnsynced(disk)
@@ -50,10 +50,10 @@ extension SnapshotStore {
     private func publishUnsynced(
         _ directory: LayerDirectory, as manifest: LayerManifest, _ table: ChunkTable
     ) throws(SnapshotError) {
-        guard !contains(manifest.id) else { return remember(manifest) }
+        guard !contains(manifest.id) else { return cache(manifest) }
         try ChunkIndexFile.write(table, to: directory.chunksPath)
         try publish(directory, as: manifest, isDurable: false)
-        remember(manifest)
+        cache(manifest)
         startWriteBack([manifest.id])
     }
 
@@ -71,7 +71,7 @@ extension SnapshotStore {
         for layer in layers where directory(of: layer).unsyncedMark != nil {
             // The same kernel still has what the process before this one wrote.
             let damages = try directory(of: layer).isInPageCache() ? [] : inspector.verify(layer)
-            if damages.isEmpty { whole.append(layer) } else { try inspector.setAside(damages) }
+            if damages.isEmpty { whole.append(layer) } else { try inspector.quarantineUnpinned(damages) }
         }
         if !whole.isEmpty { startWriteBack(whole) }
     }
@@ -81,7 +81,7 @@ extension SnapshotStore {
             directory(of: layer).unsyncedMark.map { WriteBack.Item(layer: layer, mark: $0) }
         }
         writeBack.start(items) { [self] item in
-            whileNothingIsRemoved { directory(of: item.layer).removeMark(item.mark, disk) }
+            withRemovalsBlocked { directory(of: item.layer).removeMark(item.mark, disk) }
         }
     }
 }

@@ -10,8 +10,8 @@ extension SnapshotStore {
     /// End it with `commit` or `discard`.
     ///
     /// - Throws: `SnapshotError`: a layer is missing, the disk is full, overlayfs refuses.
-    package func prepare(over chain: LayerChain) throws -> WorkSnapshot {
-        let stack = try DerivedTrees(in: self).stackable(chain)
+    package func prepare(over chain: LayerChain) throws -> ActiveSnapshot {
+        let stack = try DerivedSnapshots(in: self).stackable(chain)
         let layers = Self.directories(stack)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
@@ -29,7 +29,7 @@ extension SnapshotStore {
             try OverlayMount.mount(
                 base: root, lowers: layers.isEmpty ? [relative + "/empty"] : layers, upper: relative + "/layer/fs",
                 work: relative + "/work", target: relative + "/merged", links: relative + "/links")
-            return WorkSnapshot(
+            return ActiveSnapshot(
                 path: directory + "/merged", chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned,
                 writes: writes)
         } catch {
@@ -42,7 +42,7 @@ extension SnapshotStore {
     /// Drops a writable tree and all that was written to it.
     ///
     /// Harmless after `commit`.
-    package func discard(_ work: WorkSnapshot) {
+    package func discard(_ work: ActiveSnapshot) {
         guard work.close() else { return }
         try? OverlayMount.unmount(work.path)
         // What resists (someone still has it open, lazily unmounted) is removed at the next start.
@@ -54,7 +54,7 @@ extension SnapshotStore {
     ///
     /// - Throws: `SnapshotError`: a layer is missing, the disk is full, overlayfs refuses.
     package func view(of chain: LayerChain) throws -> ViewSnapshot {
-        let stack = try DerivedTrees(in: self).stackable(chain)
+        let stack = try DerivedSnapshots(in: self).stackable(chain)
         var layers = Self.directories(stack)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
@@ -124,21 +124,21 @@ extension SnapshotStore {
     /// - Returns: nil when nothing was changed.
     /// - Throws: `SnapshotError`; the snapshot is gone then too.
     package func commit(
-        _ work: WorkSnapshot, knowing copied: CopiedContents = CopiedContents()
+        _ work: ActiveSnapshot, knowing copied: CopiedContents = CopiedContents()
     ) throws -> LayerDescriptor? {
         precondition(work.close(), "a snapshot was committed twice or after it was discarded")
         // The bytes of a failed commit go at once: the disk may be full.
         var isEmptied = false
         defer {
-            if isEmptied { sweeper.remove(work.directory) } else { FileTree.remove(work.directory) }
+            if isEmptied { backgroundRemover.remove(work.directory) } else { FileTree.remove(work.directory) }
             unpin(work.pinned)
         }
         try OverlayMount.unmount(work.path)
         let lowers = try work.chain.layers.map { try self.manifest(of: $0.id) }
-        var changes = try WrittenChanges(
+        var changes = try UpperDirectoryDiff(
             at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied, checksums: checksums)
-        try changes.settleSockets()
-        try changes.spellDeletions { try tree(of: work.chain) }
+        try changes.removeSockets()
+        try changes.expandOpaqueDirectories { try tree(of: work.chain) }
         try changes.dropUnchanged()
         var entries = changes.entries
         var comparable = work.rootEntry

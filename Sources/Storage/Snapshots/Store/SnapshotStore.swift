@@ -19,8 +19,8 @@ package final class SnapshotStore: Sendable {
     private static let cachedEntriesMax = 300_000
 
     private struct State {
-        var uses = LayerUses()
-        var manifests = ManifestCache(entriesMax: cachedEntriesMax)
+        var pins = LayerPinCounts()
+        var manifests = LayerManifestCache(entriesMax: cachedEntriesMax)
         var trees = TreeCache()
         var inventory = LayerInventory()
         var quarantineCount = 0
@@ -34,7 +34,7 @@ package final class SnapshotStore: Sendable {
     /// Layers that have come from peers in part.
     package let partialPulls: PartialPulls
     /// Does nothing later unless it is told to begin.
-    package let sweeper = Sweeper()
+    package let backgroundRemover = BackgroundRemover()
     let disk: DiskCalls
     let writeBack: WriteBack
     let checksums = ChecksumCache()
@@ -53,7 +53,7 @@ package final class SnapshotStore: Sendable {
         self.disk = disk
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
-        droppedLayers = try CrashCleanup(root: self.root, disk: disk).run()
+        droppedLayers = try CrashRecovery(root: self.root, disk: disk).run()
         let layers = try list()
         state.withLock { $0.inventory.found(layers) }
         try recoverUnsynced(layers)
@@ -101,12 +101,12 @@ package final class SnapshotStore: Sendable {
         guard manifest.id == layer else {
             throw SnapshotError.corruptLayer(layer, "its manifest has digest \(manifest.id)")
         }
-        remember(manifest)
+        cache(manifest)
         return manifest
     }
 
     /// Keeps the manifest of a layer that is here in memory.
-    func remember(_ manifest: LayerManifest) { state.withLock { $0.manifests.insert(manifest) } }
+    func cache(_ manifest: LayerManifest) { state.withLock { $0.manifests.insert(manifest) } }
 
     /// The merged tree of a chain; trees of its lower parts are shared.
     package func tree(of chain: LayerChain) throws -> MergedTree {
@@ -148,7 +148,7 @@ package final class SnapshotStore: Sendable {
     package func remove(_ layer: Digest) throws {
         let trash = root + "/trash/\(nextNumber())"
         try state.withLock { state in
-            guard !state.uses.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
+            guard !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
             // Under the lock, so that no snapshot starts to use it now.
             let path = directory(of: layer).path
             guard rename(path, trash) == 0 || errno == ENOENT else { throw SnapshotError.last("rename", path) }
@@ -171,20 +171,20 @@ package final class SnapshotStore: Sendable {
     package func pin(_ layers: [Digest]) throws {
         try state.withLock { state in
             for layer in layers where !contains(layer) { throw SnapshotError.unknownLayer(layer) }
-            state.uses.pin(layers)
+            state.pins.pin(layers)
         }
     }
 
     /// Takes back a `pin`.
-    package func unpin(_ layers: [Digest]) { state.withLock { $0.uses.unpin(layers) } }
+    package func unpin(_ layers: [Digest]) { state.withLock { $0.pins.unpin(layers) } }
 
     /// Whether a snapshot or transfer needs the layer.
-    package func isNeeded(_ layer: Digest) -> Bool { state.withLock { $0.uses.isPinned(layer) } }
+    package func isPinned(_ layer: Digest) -> Bool { state.withLock { $0.pins.isPinned(layer) } }
 
     /// Moves a damaged layer out of the store, to `target`, which does not exist.
-    func takeOut(_ layer: Digest, to target: String, evenIfInUse: Bool) throws {
+    func moveOut(_ layer: Digest, to target: String, evenIfInUse: Bool) throws {
         try state.withLock { state in
-            guard evenIfInUse || !state.uses.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
+            guard evenIfInUse || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
             let path = directory(of: layer).path
             guard rename(path, target) == 0 else { throw SnapshotError.last("rename", path) }
             state.inventory.remove(layer)
@@ -208,7 +208,7 @@ package final class SnapshotStore: Sendable {
         state.withLock { body(&$0.inventory) }
     }
 
-    func whileNothingIsRemoved(_ body: () -> Void) { state.withLock { _ in body() } }
+    func withRemovalsBlocked(_ body: () -> Void) { state.withLock { _ in body() } }
 
     /// Moves a layer's directory into place, and makes its name durable unless the layer is not durable itself.
     ///

@@ -21,7 +21,7 @@ final class StepMounts {
     private let snapshots: SnapshotStore
     private let inputs: [LayerChain]
     private let bundle: String
-    private var works: [WorkSnapshot] = []
+    private var works: [ActiveSnapshot] = []
     private var views: [ViewSnapshot] = []
     private var outputs: [(index: Int, result: Output)] = []
     /// What each bind mount shows, by its destination.
@@ -32,7 +32,7 @@ final class StepMounts {
     private(set) var sockets: [SSHSocket] = []
 
     private enum Output {
-        case work(WorkSnapshot)
+        case work(ActiveSnapshot)
         case unchanged(LayerChain)
     }
 
@@ -177,7 +177,7 @@ final class StepMounts {
         views = []
     }
 
-    private func prepare(_ mount: Pb_Mount) throws -> WorkSnapshot {
+    private func prepare(_ mount: Pb_Mount) throws -> ActiveSnapshot {
         let chain = try input(mount)
         let work = try snapshots.prepare(over: chain)
         works.append(work)

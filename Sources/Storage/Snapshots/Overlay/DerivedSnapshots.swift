@@ -5,7 +5,7 @@ internal import OCI
 internal import Transfer
 
 /// Trees that are made of others of this node without copying a file: merged, subtracted, or as overlayfs can stack them.
-package struct DerivedTrees: Sendable {
+package struct DerivedSnapshots: Sendable {
     private let store: SnapshotStore
 
     /// Holds nothing itself, so that it can be made for one call.

@@ -6,8 +6,8 @@ internal import Tasks
 /// Finds out whether a login may read all submodules of a commit, and theirs, before the build shares files with others.
 ///
 /// It asks each repository, and fetches no files.
-struct SubmoduleSurvey: Sendable {
-    enum Finding: Sendable, Hashable {
+struct SubmoduleAccessCheck: Sendable {
+    enum Outcome: Sendable, Hashable {
         /// The commit has no submodules.
         case none
         case readable
@@ -16,35 +16,35 @@ struct SubmoduleSurvey: Sendable {
     }
 
     /// Longest time that it may take.
-    static let timeMax = Duration.seconds(120)
+    static let timeout = Duration.seconds(120)
     /// Most submodules that are asked for, those of submodules included, and how many at once.
     static let submodulesMax = 200
-    static let atOnceMax = 8
+    static let concurrencyMax = 8
 
     /// A git with the client's login.
-    let program: GitProgram
+    let program: GitCLI
     /// A directory for what is only needed meanwhile.
     let scratch: String
-    let memory: SubmoduleMemory
+    let cache: SubmoduleCache
 
     /// - Throws: `CancellationError`; a repository that cannot be read is a finding.
-    func run(on start: CommitPlace) async throws -> Finding {
+    func run(on start: CommitLocation) async throws -> Outcome {
         do {
-            return try await withTimeLimit(Self.timeMax) { try await follow(start) } ?? .unknown
+            return try await withTimeLimit(Self.timeout) { try await follow(start) } ?? .unknown
         } catch {
             try Task.checkCancellation()
             return .unknown
         }
     }
 
-    private func follow(_ start: CommitPlace) async throws -> Finding {
+    private func follow(_ start: CommitLocation) async throws -> Outcome {
         guard var pending = try await submodules(of: start, isReadable: true) else { return .unknown }
         guard !pending.isEmpty else { return .none }
-        return try await withThrowingTaskGroup(of: [CommitPlace]?.self) { group in
+        return try await withThrowingTaskGroup(of: [CommitLocation]?.self) { group in
             defer { group.cancelAll() }
-            var (seen, running): (Set<CommitPlace>, Int) = ([], 0)
+            var (seen, running): (Set<CommitLocation>, Int) = ([], 0)
             while true {
-                while running < Self.atOnceMax, let place = pending.popLast() {
+                while running < Self.concurrencyMax, let place = pending.popLast() {
                     guard seen.insert(place).inserted else { continue }
                     guard seen.count <= Self.submodulesMax else { return .unknown }
                     group.addTask { try await submodules(of: place, isReadable: false) }
@@ -61,62 +61,62 @@ struct SubmoduleSurvey: Sendable {
     /// Nil when only a fetch of the files could tell.
     ///
     /// - Throws: `GitError` if the login may not read the repository, unless `isReadable` says that it may.
-    private func submodules(of place: CommitPlace, isReadable: Bool) async throws -> [CommitPlace]? {
-        let known = memory[place]
+    private func submodules(of place: CommitLocation, isReadable: Bool) async throws -> [CommitLocation]? {
+        let known = cache[place]
         if isReadable, let known { return known }
         let remote = program.reading(place.remote)
-        let givesParts = try await givesParts(remote, place)
+        let supportsPartialClone = try await supportsPartialClone(remote, place)
         if let known { return known }
-        guard givesParts else { return nil }
-        return try await memory.learn(place) {
+        guard supportsPartialClone else { return nil }
+        return try await cache.load(place) {
             let repository = scratch + "/" + UUID().uuidString
             try await GitFetch(program: remote, remote: place.remote, object: place.object, repository: repository)
-                .runWithoutFiles()
+                .runWithoutBlobs()
             return try await Self.submodules(of: place, in: repository, remote)
         }
     }
 
     /// Whether the repository lets the login in, and then, whether it gives commits without their files.
-    private func givesParts(_ program: GitProgram, _ place: CommitPlace) async throws -> Bool {
-        let heard = Mutex((speech: GitSpeech(), givesParts: false))
+    private func supportsPartialClone(_ program: GitCLI, _ place: CommitLocation) async throws -> Bool {
+        let state = Mutex((parser: GitOutputParser(), supportsPartialClone: false))
         var program = program
         // What a server can do is said nowhere else.
         program.environment.append("GIT_TRACE_PACKET=1")
-        program.heard = { piece in
-            heard.withLock { heard in
-                for case .line(let line) in heard.speech.hear(piece) where line.contains(" fetch=") {
-                    if line.split(separator: " ").contains("filter") { heard.givesParts = true }
+        program.onOutput = { piece in
+            state.withLock { state in
+                for case .line(let line) in state.parser.parse(piece) where line.contains(" fetch=") {
+                    if line.split(separator: " ").contains("filter") { state.supportsPartialClone = true }
                 }
             }
         }
         program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
         try await program.run(
-            ["ls-remote", GitProgram.remoteName, "HEAD"], in: scratch, .question("fetch remote", place.remote))
-        return heard.withLock { $0.givesParts }
+            ["ls-remote", GitCLI.remoteName, "HEAD"], in: scratch, .query("fetch remote", place.remote))
+        return state.withLock { $0.supportsPartialClone }
     }
 
     /// Reads the list of a commit that `repository` has; files that are missing there are fetched.
     static func submodules(
-        of place: CommitPlace, in repository: String, _ program: GitProgram
-    ) async throws -> [CommitPlace] {
+        of place: CommitLocation, in repository: String, _ program: GitCLI
+    ) async throws -> [CommitLocation] {
         var program = program
         program.environment.append("GIT_LITERAL_PATHSPECS=1")
         let read = { @Sendable [program] (arguments: [String]) async throws -> String in
             let output = try await program.run(
-                ["--git-dir=" + repository] + arguments, in: "/", .question("read the submodules of", place.remote))
+                ["--git-dir=" + repository] + arguments, in: "/", .query("read the submodules of", place.remote))
             return String(decoding: output, as: UTF8.self)
         }
         let commit = place.object + "^{commit}"
         guard try await !read(["ls-tree", "-z", commit, "--", ".gitmodules"]).isEmpty else { return [] }
         guard SubmoduleList.isPlain(try await read(["cat-file", "blob", commit + ":.gitmodules"])) else {
             throw GitError.stopped(
-                doing: "read the submodules of", remote: place.remote.shownURL, why: "their list has unusual characters"
+                action: "read the submodules of", remote: place.remote.shownURL, why: "their list has unusual characters"
             )
         }
         let list = SubmoduleList(config: try await read(["config", "--blob", commit + ":.gitmodules", "-z", "--list"]))
         guard list.addresses.count <= submodulesMax else {
             throw GitError.stopped(
-                doing: "read the submodules of", remote: place.remote.shownURL,
+                action: "read the submodules of", remote: place.remote.shownURL,
                 why: "it has more than \(submodulesMax)")
         }
         let tree = try await read(["ls-tree", "-r", "-z", commit])
@@ -125,26 +125,26 @@ struct SubmoduleSurvey: Sendable {
 }
 
 /// The submodules of commits, which never change.
-final class SubmoduleMemory: Sendable {
+final class SubmoduleCache: Sendable {
     private static let commitsMax = 10_000
 
     private struct State {
-        var known: [CommitPlace: [CommitPlace]] = [:]
-        var learning: [CommitPlace: Promise<Void>] = [:]
+        var known: [CommitLocation: [CommitLocation]] = [:]
+        var loading: [CommitLocation: Promise<Void>] = [:]
     }
 
     private let state = Mutex(State())
 
-    subscript(place: CommitPlace) -> [CommitPlace]? { state.withLock { $0.known[place] } }
+    subscript(place: CommitLocation) -> [CommitLocation]? { state.withLock { $0.known[place] } }
 
     /// Runs `body` unless somebody else does so for the same commit, whose answer then counts.
-    func learn(
-        _ place: CommitPlace, _ body: @Sendable () async throws -> [CommitPlace]
-    ) async throws -> [CommitPlace] {
+    func load(
+        _ place: CommitLocation, _ body: @Sendable () async throws -> [CommitLocation]
+    ) async throws -> [CommitLocation] {
         let mine = Promise<Void>()
         let other = state.withLock { state -> Promise<Void>? in
-            if let other = state.learning[place] { return other }
-            state.learning[place] = mine
+            if let other = state.loading[place] { return other }
+            state.loading[place] = mine
             return nil
         }
         try await other?.value
@@ -158,8 +158,8 @@ final class SubmoduleMemory: Sendable {
         return found
     }
 
-    private func end(_ place: CommitPlace, _ promise: Promise<Void>) {
-        state.withLock { $0.learning[place] = nil }
+    private func end(_ place: CommitLocation, _ promise: Promise<Void>) {
+        state.withLock { $0.loading[place] = nil }
         promise.fulfil(())
     }
 }

@@ -6,7 +6,7 @@ internal import Synchronization
 ///
 /// A file system that discards freed blocks at once takes a millisecond for each of them. The next start removes those that a
 /// crash leaves (`CrashCleanup`).
-package final class Sweeper: Sendable {
+package final class BackgroundRemover: Sendable {
     /// Trees that wait; beyond them a caller removes its own, so commits cannot outrun the disk.
     static let waitingMax = 32
 

@@ -5,26 +5,26 @@ internal import OCI
 internal import Synchronization
 
 /// Lends a program an SSH agent of the client: makes a socket, calls the closure with its path, and removes it.
-package typealias AgentLender =
+package typealias SSHAgentForwarder =
     @Sendable (
         _ id: String, _ session: any StepSession,
         _ body: @escaping @Sendable (_ socket: String) async throws -> Void
     ) async throws -> Void
 
 /// Gives git what the client has for a repository: a token or a header for HTTP, an agent for SSH.
-struct GitLogin: Sendable {
+struct GitAuthentication: Sendable {
     let request: GitRequest
     let session: (any StepSession)?
-    let lender: AgentLender
+    let forwardAgent: SSHAgentForwarder
     /// The bundle that takes the place of the remote; nil when there is none.
     let bundlePath: String?
 
     /// Runs `body` with a git that may use the repository; `directory` takes its known hosts.
     func use<Value: Sendable>(
-        in directory: String, _ body: @escaping @Sendable (GitProgram) async throws -> Value
+        in directory: String, _ body: @escaping @Sendable (GitCLI) async throws -> Value
     ) async throws -> Value {
-        var program = GitProgram()
-        program.settings = [(GitProgram.addressSetting, bundlePath ?? request.remote.url)]
+        var program = GitCLI()
+        program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
         // Submodules may be read by SSH whatever the repository is read by, and never with keys of this node.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]
         guard bundlePath == nil else {
@@ -50,7 +50,7 @@ struct GitLogin: Sendable {
             return try await body(program)
         }
         let result = Mutex<Value?>(nil)
-        try await lender(id, session) { [program] socket in
+        try await forwardAgent(id, session) { [program] socket in
             var program = program
             program.environment.append("SSH_AUTH_SOCK=" + socket)
             let value = try await body(program)
@@ -61,15 +61,15 @@ struct GitLogin: Sendable {
     }
 
     /// The mark of clients without any login.
-    static let nobody = "nobody"
+    static let anonymous = "nobody"
 
     /// Tells logins apart: only who has the same one gets the same mark.
-    func mark() async throws -> String {
+    func credentialsHash() async throws -> String {
         // What an agent may read is known to servers alone.
         guard request.sshAgent == nil else { return UUID().uuidString }
-        guard bundlePath == nil, request.remote.isHTTP else { return Self.nobody }
+        guard bundlePath == nil, request.remote.isHTTP else { return Self.anonymous }
         let logins = [request.remote.login, try await header()].map { $0 ?? "" }
-        return logins == ["", ""] ? Self.nobody : Digest.of(logins.joined(separator: "\n").utf8).hex
+        return logins == ["", ""] ? Self.anonymous : Digest.of(logins.joined(separator: "\n").utf8).hex
     }
 
     /// Secrets for the host come before those for all; a header before a token.

@@ -1,7 +1,7 @@
 internal import OCI
 
 /// What keeps layers from being removed: snapshots and transfers that need them.
-struct LayerUses: Sendable {
+struct LayerPinCounts: Sendable {
     /// How many need a layer; never zero.
     private var pins: [Digest: Int] = [:]
 

@@ -6,7 +6,7 @@ internal import Interfaces
 internal import Transfer
 
 /// Writes the tree below a directory as tar entries, in path order, hard links as links.
-struct TreeArchive: Sendable {
+struct DirectoryArchiver: Sendable {
     private static let pieceBytes = 1 << 20
     /// Deepest directory that is walked; a path of that depth exceeds PATH_MAX on its own.
     private static let depthMax = 2048

@@ -7,7 +7,7 @@ import Testing
 @testable import Exporters
 
 /// How a provenance learns the blobs of an image's layers.
-@Suite struct StepLayersTests {
+@Suite struct ProvenanceLayersTests {
     private struct Layer: Decodable { var digest: Digest }
 
     private let chain = LayerChain([1, 2].map { LayerDescriptor(id: Digest.of([$0]), bytes: 1) })
@@ -17,7 +17,7 @@ import Testing
 
     /// The layers of `predicate` after the blobs were added.
     private func layers(_ predicate: String, at place: [String]) throws -> [String: [[Digest]]] {
-        var text = StepLayers(chain: chain, blobs: blobs).added(to: Array(predicate.utf8))
+        var text = ProvenanceLayers(chain: chain, blobs: blobs).added(to: Array(predicate.utf8))
         for name in place + ["layers"] { text = try #require(RawJSONObject(text)?.members[name]) }
         return try JSONDecoder().decode([String: [[Layer]]].self, from: Data(text)).mapValues {
             $0.map { $0.map(\.digest) }
@@ -42,6 +42,6 @@ import Testing
     @Test(arguments: ["{}", "[1]", "", #"{"runDetails":{"metadata":{"buildkit_metadata":{"vcs":{}}}}}"#])
     func `a predicate that names no layers stays as it is`(predicate: String) {
         let text = Array(predicate.utf8)
-        #expect(StepLayers(chain: chain, blobs: blobs).added(to: text) == text)
+        #expect(ProvenanceLayers(chain: chain, blobs: blobs).added(to: text) == text)
     }
 }

@@ -6,7 +6,7 @@ internal import Transfer
 /// What was written over a chain of layers, as overlayfs has left it, on its way into the form of a layer.
 ///
 /// Entries and the files in the upper directory are changed together: after each step they say the same.
-struct WrittenChanges: ~Copyable {
+struct UpperDirectoryDiff: ~Copyable {
     /// Without the root directory.
     private(set) var entries: [LayerEntry]
     /// The upper directory itself.
@@ -30,7 +30,7 @@ struct WrittenChanges: ~Copyable {
     }
 
     /// Removes sockets from the disk; one that hides something below becomes a whiteout.
-    mutating func settleSockets() throws(SnapshotError) {
+    mutating func removeSockets() throws(SnapshotError) {
         for path in sockets {
             let (parent, name) = split(path)
             let directory = try upper.directory(beneath: parent)
@@ -48,7 +48,7 @@ struct WrittenChanges: ~Copyable {
     /// Takes overlayfs' opaque marks away, and puts a whiteout for each name that they hid.
     ///
     /// `tree` is that of the chain, and asked for only when there are such marks.
-    mutating func spellDeletions(over tree: () throws -> MergedTree) throws {
+    mutating func expandOpaqueDirectories(over tree: () throws -> MergedTree) throws {
         let marked = entries.filter { $0.kind == .directory(isOpaque: true) }
         guard !marked.isEmpty else { return }
         let count = entries.count

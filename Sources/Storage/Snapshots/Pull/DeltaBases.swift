@@ -4,7 +4,7 @@ internal import Transfer
 /// Chunks of earlier versions of files: what missing chunks of the same paths were before they changed.
 ///
 /// The layers that gave most of what did not have to travel are taken for the earlier version.
-struct OldVersions: Sendable {
+struct DeltaBases: Sendable {
     /// More would be read for little: a layer has one predecessor as a rule, and an image's base may be another.
     private static let layersMax = 2
     /// How far a chunk may have moved within its file.
@@ -41,8 +41,8 @@ struct OldVersions: Sendable {
         for layer in layers {
             guard let manifest = manifests[layer] else { continue }
             let there = manifest.lowerBound(of: file.path)
-            let isThere = there < manifest.entries.count && manifest.entries[there].path == file.path
-            guard let entry = isThere ? there : renamed[layer]?.predecessor(of: file),
+            let isPresent = there < manifest.entries.count && manifest.entries[there].path == file.path
+            guard let entry = isPresent ? there : renamed[layer]?.predecessor(of: file),
                 case .file(let size, let content) = manifest.entries[entry].kind
             else { continue }
             var changed: [PatchBase.Stretch] = []

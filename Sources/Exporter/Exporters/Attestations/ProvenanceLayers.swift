@@ -6,19 +6,19 @@ internal import OCI
 /// Adds to a provenance which blobs of the image each step's output consists of.
 ///
 /// The home node knows the outputs by the cluster's names of their layers; the blobs come to be with the image.
-struct StepLayers {
+struct ProvenanceLayers {
     let chain: LayerChain
     /// The exported layers, as many as `chain` has.
     let blobs: [Descriptor]
 
     /// Where the details of the build are in SLSA provenance v1 and v0.2.
-    private static let places = [
+    private static let paths = [
         ["runDetails", "metadata", "buildkit_metadata"], ["metadata", "https://mobyproject.org/buildkit@v1#metadata"],
     ]
 
     /// The predicate with the blobs; unchanged if it names no layers.
     func added(to predicate: [UInt8]) -> [UInt8] {
-        Self.places.lazy.compactMap { changed(predicate, at: $0[...]) }.first ?? predicate
+        Self.paths.lazy.compactMap { changed(predicate, at: $0[...]) }.first ?? predicate
     }
 
     private func changed(_ text: [UInt8], at place: ArraySlice<String>) -> [UInt8]? {

@@ -3,12 +3,12 @@ internal import Testing
 
 @testable internal import Snapshots
 
-@Suite struct LayerUsesTests {
+@Suite struct LayerPinCountsTests {
     private let one = Digest.of([1])
     private let two = Digest.of([2])
 
     @Test func `a layer is pinned until each pin was taken back`() {
-        var uses = LayerUses()
+        var uses = LayerPinCounts()
         uses.pin([one, two])
         uses.pin([one])
         uses.unpin([one, two])
@@ -19,7 +19,7 @@ internal import Testing
 
     @Test func `a pin that is taken back twice is a bug`() async {
         await #expect(processExitsWith: .failure) {
-            var uses = LayerUses()
+            var uses = LayerPinCounts()
             uses.pin([Digest.of([1])])
             uses.unpin([Digest.of([1])])
             uses.unpin([Digest.of([1])])

@@ -9,13 +9,13 @@ internal import Tasks
 /// Runs Debian's git so that neither a repository nor this machine's configuration decides what it does.
 ///
 /// Addresses and logins go by the environment: an address can be no option, and no other user of the machine reads them.
-struct GitProgram: Sendable {
+struct GitCLI: Sendable {
     static let path = "/usr/bin/git"
     /// The name under which the environment gives git the address of the repository.
     static let remoteName = "source"
     static let addressSetting = "remote.\(remoteName).url"
     /// Other variables of the node that git needs for its way to the network.
-    private static let passedOn = [
+    private static let inheritedVariables = [
         "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "no_proxy", "all_proxy",
         "GIT_SSL_CAINFO", "GIT_SSL_CAPATH", "SSL_CERT_FILE", "SSL_CERT_DIR",
     ]
@@ -27,7 +27,7 @@ struct GitProgram: Sendable {
         // Bytes a second, and the seconds for which a server may stay below that.
         ("http.lowSpeedLimit", "1"), ("http.lowSpeedTime", "60"),
     ]
-    private static let wordsBytesMax = 16 << 10
+    private static let stderrBytesMax = 16 << 10
 
     /// Protocols that may be used, of git's names for them.
     var protocols = "http:https:ssh:git"
@@ -36,10 +36,10 @@ struct GitProgram: Sendable {
     var settings: [(String, String)] = []
     var environment: [String] = []
     /// Gets what git says while it works.
-    var heard: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
+    var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
 
     /// The same login for another repository.
-    func reading(_ remote: GitRemote) -> GitProgram {
+    func reading(_ remote: GitRemote) -> GitCLI {
         var program = self
         program.remoteProtocols = nil
         program.settings.removeAll { $0.0 == Self.addressSetting }
@@ -48,7 +48,7 @@ struct GitProgram: Sendable {
     }
 
     /// For what reads the remote itself.
-    var forRemote: GitProgram {
+    var forRemote: GitCLI {
         var program = self
         program.protocols = remoteProtocols ?? protocols
         return program
@@ -57,28 +57,28 @@ struct GitProgram: Sendable {
     /// What git is asked to do, and how long it may take.
     struct Work: Sendable {
         /// For messages: `fetch`, `read the refs of`.
-        var doing: String
+        var action: String
         var remote: GitRemote
         var limits: WatchedProgram.Limits
 
-        private init(_ doing: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
-            (self.doing, self.remote) = (doing, remote)
+        private init(_ action: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
+            (self.action, self.remote) = (action, remote)
             limits = .init(total: timeout, silence: idleTimeout, outputBytesMax: 8 << 20)
         }
 
         /// Work in a local repository.
-        static func local(_ doing: String, _ remote: GitRemote) -> Work {
-            Work(doing, remote, timeout: .seconds(1800), idleTimeout: .seconds(1800))
+        static func local(_ action: String, _ remote: GitRemote) -> Work {
+            Work(action, remote, timeout: .seconds(1800), idleTimeout: .seconds(1800))
         }
 
         /// A short request to the server.
-        static func question(_ doing: String, _ remote: GitRemote) -> Work {
-            Work(doing, remote, timeout: .seconds(90), idleTimeout: .seconds(90))
+        static func query(_ action: String, _ remote: GitRemote) -> Work {
+            Work(action, remote, timeout: .seconds(90), idleTimeout: .seconds(90))
         }
 
         /// A transfer, during which git prints its progress.
-        static func transfer(_ doing: String, _ remote: GitRemote) -> Work {
-            Work(doing, remote, timeout: .seconds(7200), idleTimeout: .seconds(300))
+        static func transfer(_ action: String, _ remote: GitRemote) -> Work {
+            Work(action, remote, timeout: .seconds(7200), idleTimeout: .seconds(300))
         }
     }
 
@@ -99,14 +99,14 @@ struct GitProgram: Sendable {
             command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
             environment: variables(for: work.remote), directory: directory, limits: work.limits)
         let cancellation = try CancellationSignal()
-        let (end, output, words) = try await withTaskCancellationHandler {
-            try await BlockingThread.run { [heard] in
-                var words: [UInt8] = []
+        let (end, output, stderr) = try await withTaskCancellationHandler {
+            try await BlockingThread.run { [onOutput] in
+                var stderr: [UInt8] = []
                 let (end, output) = try program.run(cancellation: cancellation) { piece in
-                    heard(piece)
-                    words = (words + piece).suffix(Self.wordsBytesMax)
+                    onOutput(piece)
+                    stderr = (stderr + piece).suffix(Self.stderrBytesMax)
                 }
-                return (end, output, words)
+                return (end, output, stderr)
             }
         } onCancel: {
             cancellation.raise()
@@ -115,24 +115,24 @@ struct GitProgram: Sendable {
         case .exited(0): return output
         case .exited:
             throw GitError.failed(
-                doing: work.doing, remote: work.remote.shownURL, words: work.remote.masked(GitSpeech.lastWords(words)))
+                action: work.action, remote: work.remote.shownURL, stderr: work.remote.masked(GitOutputParser.errorOutput(stderr)))
         case .cancelled: throw CancellationError()
         case .late, .silent:
             let limit = end == .late ? work.limits.total : work.limits.silence
             throw GitError.stopped(
-                doing: work.doing, remote: work.remote.shownURL,
+                action: work.action, remote: work.remote.shownURL,
                 why: "git \(end == .late ? "was not ready" : "said nothing") for \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
         case .tooLong:
             throw GitError.stopped(
-                doing: work.doing, remote: work.remote.shownURL,
+                action: work.action, remote: work.remote.shownURL,
                 why: "git printed more than \(work.limits.outputBytesMax >> 20) MiB")
         }
     }
 
     /// The node's proxy and certificate settings, with `SSL_CERT_*` and Go's forms of `NO_PROXY` translated for git.
     static func networkVariables(for remote: GitRemote, in environment: [String: String]) -> [String: String] {
-        var variables = environment.filter { passedOn.contains($0.key) && !$0.value.isEmpty }
+        var variables = environment.filter { inheritedVariables.contains($0.key) && !$0.value.isEmpty }
         let directory = variables["SSL_CERT_DIR"]?.split(separator: ":").first.map(String.init)
         let fallbacks = ["GIT_SSL_CAINFO": variables["SSL_CERT_FILE"], "GIT_SSL_CAPATH": directory]
         variables.merge(fallbacks.compactMapValues(\.self)) { own, _ in own }
@@ -163,7 +163,7 @@ struct GitProgram: Sendable {
 }
 
 /// What git says while it works: lines of text, and lines that it writes anew to tell how far it is.
-struct GitSpeech: Sendable {
+struct GitOutputParser: Sendable {
     enum Part: Sendable, Hashable {
         case line(String)
         /// `Receiving objects:  45% (9/20)`.
@@ -174,7 +174,7 @@ struct GitSpeech: Sendable {
     private var rest: [UInt8] = []
 
     /// Takes the next piece and gives what is complete by now.
-    mutating func hear(_ piece: ArraySlice<UInt8>) -> [Part] {
+    mutating func parse(_ piece: ArraySlice<UInt8>) -> [Part] {
         var parts: [Part] = []
         for byte in piece {
             if byte == 10 || byte == 13 || rest.count >= Self.lineBytesMax {
@@ -200,9 +200,9 @@ struct GitSpeech: Sendable {
     }
 
     /// The lines that say why git failed.
-    static func lastWords(_ bytes: [UInt8]) -> String {
-        var speech = GitSpeech()
-        return speech.hear(bytes[...] + [10]).compactMap { if case .line(let line) = $0 { line } else { nil } }
+    static func errorOutput(_ bytes: [UInt8]) -> String {
+        var parser = GitOutputParser()
+        return parser.parse(bytes[...] + [10]).compactMap { if case .line(let line) = $0 { line } else { nil } }
             .suffix(20).joined(separator: "\n")
     }
 }

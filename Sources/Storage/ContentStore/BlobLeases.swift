@@ -2,7 +2,7 @@ package import OCI
 internal import Synchronization
 
 /// Which blobs the work that goes on has touched: it may come back to them.
-struct BlobUses {
+struct BlobLeases {
     private var begun: UInt64 = 0
     private var open: Set<UInt64> = []
     /// How much work had begun when somebody touched the blob last.
@@ -32,34 +32,34 @@ struct BlobUses {
 }
 
 /// Work that reads and writes blobs: what it touches stays until it ends, or until nobody refers to it any more.
-package final class BlobUse: Sendable {
+package final class BlobLease: Sendable {
     private let store: ContentStore
     private let number: UInt64
 
     fileprivate init(_ store: ContentStore) {
         self.store = store
-        number = store.withUses { $0.begin() }
+        number = store.withLeases { $0.begin() }
     }
 
     deinit { end() }
 
     /// Ends the work; harmless when it has ended.
-    package func end() { store.withUses { $0.end(number) } }
+    package func end() { store.withLeases { $0.end(number) } }
 }
 
 extension ContentStore {
     /// Begins work during which no blob that is touched is collected.
-    package func use() -> BlobUse { BlobUse(self) }
+    package func lease() -> BlobLease { BlobLease(self) }
 
-    package func isInUse(_ blob: Digest) -> Bool { withUses { $0.isInUse(blob) } }
+    package func isInUse(_ blob: Digest) -> Bool { withLeases { $0.isInUse(blob) } }
 
     /// Whether any work goes on that may touch blobs: a build, or a step or an export for another node.
-    package var isInWork: Bool { withUses { !$0.isEmpty } }
+    package var hasLeases: Bool { withLeases { !$0.isEmpty } }
 
     /// Deletes a blob unless work that goes on has touched it; returns whether it is gone.
-    package func collect(_ blob: Digest) throws(ContentStoreError) -> Bool {
-        try withUses { (uses) throws(ContentStoreError) in
-            guard !uses.isInUse(blob) else { return false }
+    package func evict(_ blob: Digest) throws(ContentStoreError) -> Bool {
+        try withLeases { (leases) throws(ContentStoreError) in
+            guard !leases.isInUse(blob) else { return false }
             try delete(blob)
             return true
         }

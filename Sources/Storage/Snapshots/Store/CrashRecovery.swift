@@ -5,9 +5,9 @@ internal import OCI
 internal import Transfer
 
 /// What is done below a store's root before it is used: a process that was killed may have left mounts and halves.
-struct CrashCleanup {
+struct CrashRecovery {
     /// Pulls that were cut off are kept this long, in seconds: a build that wants the layer comes back soon or never.
-    private static let pullSecondsMax = 3 * 24 * 3_600
+    private static let partialPullMaxAgeSeconds = 3 * 24 * 3_600
 
     let root: String
     let disk: DiskCalls
@@ -30,7 +30,7 @@ struct CrashCleanup {
         for child in try FileDescriptor.directory(pulls).names(pulls) {
             let path = pulls + "/" + String(decoding: child, as: UTF8.self)
             var status = stat()
-            let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.pullSecondsMax
+            let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
         }
         return dropped

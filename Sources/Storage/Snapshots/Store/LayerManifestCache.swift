@@ -2,7 +2,7 @@ internal import OCI
 internal import Transfer
 
 /// Manifests in memory, the oldest dropped when there are too many entries; an entry takes about 300 bytes.
-struct ManifestCache: Sendable {
+struct LayerManifestCache: Sendable {
     private let entriesMax: Int
     private var manifests: [Digest: LayerManifest] = [:]
     /// Oldest first.

@@ -1,7 +1,7 @@
 internal import Foundation
 
 /// The little of URLs that the registry protocol needs.
-enum URLText {
+enum RegistryURL {
     private static let unreserved = CharacterSet(
         charactersIn: "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
 
