@@ -1,8 +1,8 @@
-internal import CLinux
-internal import Protos
+internal import Files
 internal import FileSync
 internal import Foundation
 internal import Glibc
+internal import Protos
 internal import SwiftProtobuf
 internal import Testing
 
@@ -215,7 +215,7 @@ internal import Testing
         target.symlink("empty", to: "/etc")
         // cap_net_raw=ep; chown(2) clears it.
         let capability: [UInt8] = [1, 0, 0, 2, 0, 0x20, 0, 0] + [UInt8](repeating: 0, count: 12)
-        #expect(linux_lsetxattr(source.path + "/a.txt", "security.capability", capability, capability.count) == 0)
+        try ExtendedAttributes.set("security.capability", to: capability, at: source.path + "/a.txt", shown: "a.txt")
         _ = try await Exchange.run(
             DirectorySender(root: source.path, times: ["a": 5_000_000_000, "": 7_000_000_000]),
             DirectoryReceiver(root: target.path, merging: true, ownership: .fixed(uid: 77, gid: 78)))
@@ -223,7 +223,8 @@ internal import Testing
         #expect(target.text("a/mine") == "kept too")
         #expect(target.text("a/b") == "below a")
         #expect(target.stat("a/b")?.st_uid == 77)
-        #expect(linux_lgetxattr(target.path + "/a.txt", "security.capability", nil, 0) == capability.count)
+        let received = try ExtendedAttributes.value(of: "security.capability", at: target.path + "/a.txt", shown: "a.txt")
+        #expect(received?.count == capability.count)
         #expect(target.stat("deep/er/est/file").map { $0.st_mode & 0o7777 } == 0o4755)
         #expect(["a", "a/b", "a-b", "deep", "fifo"].map { target.stat($0)?.st_mtim.tv_sec } == [5, 5, 7, 7, 7])
         #expect(target.stat("empty").map { $0.st_mode & S_IFMT } == S_IFDIR)

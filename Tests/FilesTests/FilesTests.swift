@@ -1,4 +1,4 @@
-internal import Files
+@testable import Files
 internal import Glibc
 internal import Synchronization
 internal import Testing
@@ -24,6 +24,28 @@ private final class Directory {
         #expect(SystemError("open", "/x", code: ENOENT).description == "open /x: no such file or directory")
         #expect(SystemError("pipe2", code: EMFILE).description == "pipe2: too many open files")
         #expect(SystemError("write", "/x", code: ENOSPC).isDiskFull)
+    }
+
+    @Test func `the mount table has unescaped mount points and file system types`() {
+        let text = "36 35 98:0 / /a\\040b rw master:1 - ext4 /dev/root rw\n37 36 0:9 / /c rw - overlay overlay rw\n"
+        let entries = MountTable.parse(Array(text.utf8)).map { [$0.mountPoint, $0.fileSystemType] }
+        #expect(entries == [["/a b", "ext4"], ["/c", "overlay"]])
+    }
+
+    @Test func `a copy of a sparse file has the same bytes, and a short source is an error`() throws {
+        let directory = Directory()
+        func create(_ name: String) throws -> FileDescriptor {
+            try FileDescriptor.open(directory.path + "/" + name, O_RDWR | O_CREAT, mode: 0o600)
+        }
+        let (source, target) = (try create("source"), try create("target"))
+        #expect(pwrite(source.number, "data", 4, 1 << 20) == 4)
+        #expect(ftruncate(source.number, 2 << 20) == 0)
+        try source.copy(to: target, size: 2 << 20, name: "target")
+        let isEqual = try target.readAll(bytesMax: 4 << 20, name: "") == source.readAll(bytesMax: 4 << 20, name: "")
+        #expect(isEqual)
+        #expect(throws: SystemError("read", "target", code: ENODATA)) {
+            try source.copyBuffered(0..<(3 << 20), to: target, name: "target")
+        }
     }
 
     @Test func `links of a tree lead to places in the tree`() throws {

@@ -1,3 +1,4 @@
+@testable import Isolation
 import Files
 import Foundation
 import Processes
@@ -14,12 +15,7 @@ import Testing
     private func exitCode(
         _ command: [String], in group: FileDescriptor? = nil, from executable: FileDescriptor? = nil
     ) throws -> Int32 {
-        let null = try FileDescriptor.open("/dev/null", O_RDWR)
-        var request = ChildProcess.Request(
-            command: command, directory: "/", standardInput: null, standardOutput: null, standardError: null,
-            group: group)
-        request.executable = executable
-        return try ChildProcess.start(request).wait()
+        try ChildProcess(command, cgroup: group, executable: executable).wait()
     }
 
     @Test(.enabled(if: unified != nil)) func `processes are born in groups that share one device program`() throws {
@@ -29,7 +25,7 @@ import Testing
             try #require(mkdir(path, 0o755) == 0)
             defer { rmdir(path) }
             let group = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
-            #expect(StepCgroup.restrict(group, [DeviceRule(type: .character, major: 1, minor: 5)]))
+            try DeviceRule.enforce([DeviceRule(type: .character, major: 1, minor: 5)], in: group)
             let script = "grep -q \(name) /proc/self/cgroup && true </dev/zero && ! true </dev/urandom && exit 7"
             #expect(try exitCode(["/bin/sh", "-c", script], in: group) == 7)
             #expect(throws: SystemError.self) { try exitCode(["/no/program"], in: group) }

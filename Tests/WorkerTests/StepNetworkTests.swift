@@ -1,8 +1,9 @@
 internal import ClusterModel
 internal import Foundation
+internal import Isolation
 internal import LLB
 internal import Testing
-internal import Worker
+@testable import Worker
 
 /// Values of the steps' network; what packets do is in EndToEndTests.
 @Suite struct StepNetworkValueTests {

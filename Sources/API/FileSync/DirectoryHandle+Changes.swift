@@ -40,11 +40,11 @@ extension DirectoryHandle {
         _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil
     ) throws(FileSyncError) {
         let mode = GoFileMode.toStat(entry.mode)
-        var times = [timespec(tv_sec: 0, tv_nsec: timespec.keep), timespec(nanoseconds: entry.modTime)]
+        var times = [timespec.omit, timespec(nanoseconds: entry.modTime)]
         if let open, entry.xattrs.isEmpty {
-            try check(fchown(open.descriptor, owner.uid, owner.gid), "chown", name)
-            try check(fchmod(open.descriptor, mode & 0o7777), "chmod", name)
-            return try check(futimens(open.descriptor, &times), "utimensat", name)
+            try check(fchown(open.descriptor.number, owner.uid, owner.gid), "chown", name)
+            try check(fchmod(open.descriptor.number, mode & 0o7777), "chmod", name)
+            return try check(futimens(open.descriptor.number, &times), "utimensat", name)
         }
         try check(fchownat(descriptor, name, owner.uid, owner.gid, AT_SYMLINK_NOFOLLOW), "chown", name)
         // Links have no mode of their own.
@@ -91,9 +91,6 @@ extension DirectoryHandle {
 }
 
 extension timespec {
-    /// `UTIME_OMIT` of utimensat(2), a macro that Swift does not see: this time stays as it is.
-    static let keep = (1 << 30) - 2
-
     init(nanoseconds: Int64) {
         let (seconds, rest) = nanoseconds.quotientAndRemainder(dividingBy: 1_000_000_000)
         self.init(tv_sec: Int(rest < 0 ? seconds - 1 : seconds), tv_nsec: Int(rest < 0 ? rest + 1_000_000_000 : rest))

@@ -33,13 +33,13 @@ struct DirectoryHandle: Sendable {
     /// Opens a file below this directory for reading; a device or fifo does not block.
     func openFile(_ relative: String) throws(FileSyncError) -> OpenFile {
         let full = SyncPath.join(path, relative)
-        return OpenFile(file: try open(relative, O_RDONLY | O_NONBLOCK | O_NOCTTY, shown: full), path: full)
+        return OpenFile(try open(relative, O_RDONLY | O_NONBLOCK | O_NOCTTY, shown: full), path: full)
     }
 
     /// Makes a new file that only its owner can use.
     func createFile(_ name: String) throws(FileSyncError) -> OpenFile {
         let full = SyncPath.join(path, name)
-        return OpenFile(file: try open(name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: full), path: full)
+        return OpenFile(try open(name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: full), path: full)
     }
 
     private func open(
@@ -68,40 +68,29 @@ struct DirectoryHandle: Sendable {
     }
 
     func readLink(_ name: String) throws(FileSyncError) -> [UInt8] {
-        var buffer = [UInt8](repeating: 0, count: SyncPath.bytesMax + 1)
-        let count = buffer.withUnsafeMutableBytes { bytes -> Int in
-            guard let text = bytes.baseAddress?.assumingMemoryBound(to: CChar.self) else { return -1 }
-            return readlinkat(descriptor, name, text, bytes.count)
+        do throws(SystemError) { return try directory.readLink(name, shown: SyncPath.join(path, name)) } catch {
+            throw FileSyncError(error)
         }
-        guard count >= 0 else { throw .last("readlink", SyncPath.join(path, name)) }
-        return Array(buffer.prefix(count))
     }
 
     /// A path to an entry that needs no resolution beyond this descriptor, for calls without an `at` form.
     func processPath(_ name: String) -> [CChar] { directory.procPath(of: Array(name.utf8CString)) }
 }
 
-/// An open file of a tree, with its path for messages.
-struct OpenFile: Sendable {
-    fileprivate let file: FileDescriptor
-    let path: String
-
-    var descriptor: Int32 { file.number }
-
-    /// Reads up to `count` bytes; empty at the end.
+extension OpenFile {
+    /// Reads up to `count` bytes; the result is empty at end of file.
     func read(upTo count: Int) throws(FileSyncError) -> [UInt8] {
-        while true {
-            var result = 0
-            let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
-                result = Glibc.read(descriptor, buffer.baseAddress, count)
-                filled = max(0, result)
-            }
-            if result >= 0 { return bytes }
-            guard errno == EINTR else { throw .last("read", path) }
+        var result = Result<Int, SystemError>.success(0)
+        let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
+            let space = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
+            result = Result { () throws(SystemError) in try read(into: space) }
+            filled = (try? result.get()) ?? 0
         }
+        if case .failure(let error) = result { throw FileSyncError(error) }
+        return bytes
     }
 
     func write(_ bytes: UnsafeRawBufferPointer) throws(FileSyncError) {
-        do throws(SystemError) { try file.writeAll(bytes, name: path) } catch { throw FileSyncError(error) }
+        do throws(SystemError) { try descriptor.writeAll(bytes, name: path) } catch { throw FileSyncError(error) }
     }
 }

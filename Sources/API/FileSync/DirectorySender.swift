@@ -1,6 +1,7 @@
-package import Protos
+internal import Files
 internal import Foundation
 internal import Glibc
+package import Protos
 
 /// Sends a directory tree in the fsutil protocol: the list of entries, and the content of files that are asked for.
 package struct DirectorySender: Sendable {
@@ -114,8 +115,8 @@ package struct DirectorySender: Sendable {
         case .request(let request):
             // What can't be opened any more is sent as empty, as the list can't be taken back (fsutil does so too).
             let file = try? root.openFile(request.path)
-            if let file { posix_fadvise(file.descriptor, 0, 0, POSIX_FADV_WILLNEED) }
-            files.append(Content(id: request.id, file: file?.isRegular == true ? file : nil))
+            if let file { posix_fadvise(file.descriptor.number, 0, 0, POSIX_FADV_WILLNEED) }
+            files.append(Content(id: request.id, file: file?.descriptor.status?.isRegularFile == true ? file : nil))
         }
     }
 
@@ -149,12 +150,5 @@ package struct DirectorySender: Sendable {
                 try await send(.entry(entry))
             }
         }
-    }
-}
-
-extension OpenFile {
-    fileprivate var isRegular: Bool {
-        var found = Glibc.stat()
-        return fstat(descriptor, &found) == 0 && found.st_mode & S_IFMT == S_IFREG
     }
 }

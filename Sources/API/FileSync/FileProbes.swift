@@ -1,3 +1,5 @@
+internal import Files
+
 /// Compares files of a tree with the content that a client sends for them, and changes nothing.
 struct FileProbes {
     /// Files that are asked for and have not ended; a client stops reading requests while nobody reads its answers.

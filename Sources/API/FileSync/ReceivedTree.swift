@@ -1,5 +1,6 @@
-internal import Protos
+internal import Files
 internal import Glibc
+internal import Protos
 
 /// The directory that a receiver changes, entry by entry in the order of the sender's list.
 ///

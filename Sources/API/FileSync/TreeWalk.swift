@@ -1,6 +1,7 @@
-internal import Protos
+internal import Files
 internal import Foundation
 internal import Glibc
+internal import Protos
 
 /// Walks a tree in component order and describes each entry that a filter allows.
 ///

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import ClusterModel
 internal import Execution
 internal import Files
@@ -37,15 +36,14 @@ struct RootCheck {
         }
         guard mkdir(directory, 0o700) == 0 || errno == EEXIST else { throw Self.failed("mkdir", directory) }
         let mark = UserNamespace.overlayPrefix + "opaque"
-        guard linux_lsetxattr(directory, mark, "y", 1) == 0 else {
-            throw Self.failed("setxattr \(mark)", directory)
+        do { try ExtendedAttributes.set(mark, to: Array("y".utf8), at: directory, shown: directory) } catch {
+            throw Self.failed("setxattr \(mark)", directory, code: error.code)
         }
         guard mknod(node, S_IFCHR, 0) == 0 || errno == EEXIST else { throw Self.failed("mknod c 0 0", node) }
     }
 
-    private static func failed(_ call: String, _ path: String) -> SnapshotError {
-        let code = errno
-        return code == ENOSPC || code == EDQUOT ? .diskFull(path: path) : .system(call: call, path: path, code: code)
+    private static func failed(_ call: String, _ path: String, code: Int32 = errno) -> SnapshotError {
+        code == ENOSPC || code == EDQUOT ? .diskFull(path: path) : .system(call: call, path: path, code: code)
     }
 
     private func refusal(_ what: String, _ code: Int32) -> NodeError {
@@ -85,23 +83,13 @@ struct RootCheck {
         let resolved = realpath(root, nil)
         defer { free(resolved) }
         let path = resolved.map { String(cString: $0) } ?? root
-        let type = KernelText.content(of: "/proc/self/mountinfo").flatMap { Self.fileSystem(of: path, in: $0) }
+        let mounts = ((try? MountTable.entries()) ?? []).filter {
+            $0.mountPoint == "/" || (path + "/").hasPrefix($0.mountPoint + "/")
+        }
+        // The deepest mount wins, and of two at one mount point the later one.
+        let type = mounts.reversed().max { $0.mountPoint.utf8.count < $1.mountPoint.utf8.count }?.fileSystemType
         return type == "overlay" ? "overlay, which a container's own files are on," : type ?? "its file system"
     }
 
     private var isOverlay: Bool { fileSystem.hasPrefix("overlay") }
-
-    /// The type of the file system that a path is on, by the mounts that proc_pid_mountinfo(5) describes.
-    static func fileSystem(of path: String, in mounts: String) -> String? {
-        var best: (length: Int, type: String)?
-        for line in mounts.split(separator: "\n") {
-            let fields = line.split(separator: " ")
-            guard fields.count > 4, let mark = fields.firstIndex(of: "-"), mark + 1 < fields.count else { continue }
-            let point = fields[4] == "/" ? "" : String(fields[4])
-            // Of two mounts at one place the later one is seen.
-            guard path == point || path.hasPrefix(point + "/"), point.utf8.count >= best?.length ?? 0 else { continue }
-            best = (point.utf8.count, String(fields[mark + 1]))
-        }
-        return best?.type
-    }
 }

@@ -1,4 +1,4 @@
-internal import CLinux
+internal import Files
 internal import Glibc
 
 /// The calls whose order decides what is there after a power cut; stores make them through this, so that a test can watch
@@ -9,7 +9,13 @@ package struct DiskCalls: Sendable {
     /// fsync(2).
     package var sync: @Sendable (_ descriptor: Int32) -> Int32 = { fsync($0) }
     /// syncfs(2).
-    package var syncFileSystem: @Sendable (_ descriptor: Int32) -> Int32 = { linux_syncfs($0) }
+    package var syncFileSystem: @Sendable (_ descriptor: Int32) -> Int32 = { descriptor in
+        do throws(SystemError) { try FileSystem.sync(containing: descriptor) } catch {
+            errno = error.code
+            return -1
+        }
+        return 0
+    }
     /// rename(2).
     package var rename: @Sendable (_ from: String, _ to: String) -> Int32 = { Glibc.rename($0, $1) }
     /// unlink(2).

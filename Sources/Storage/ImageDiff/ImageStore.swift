@@ -1,4 +1,5 @@
 internal import Archive
+internal import Files
 internal import Foundation
 package import OCI
 package import Registry
@@ -126,20 +127,5 @@ package struct RegistryStore: ImageStore {
                 continue
             }
         }
-    }
-}
-
-/// A file that is read once.
-final class OpenFile: ByteSource {
-    private let handle: FileHandle
-
-    init(_ path: String) throws { handle = try FileHandle(forReadingFrom: URL(fileURLWithPath: path)) }
-
-    deinit { try? handle.close() }
-
-    func read(into buffer: UnsafeMutableRawBufferPointer) throws -> Int {
-        let data = try handle.read(upToCount: buffer.count) ?? Data()
-        data.copyBytes(to: buffer)
-        return data.count
     }
 }

@@ -1,4 +1,5 @@
 internal import Archive
+internal import Files
 package import OCI
 internal import Transfer
 

@@ -38,6 +38,11 @@ package enum SnapshotError: Error, CustomStringConvertible {
             ? .diskFull(path: error.path) : .system(call: error.call, path: error.path, code: error.code)
     }
 
+    /// Evaluates `call` and converts its error.
+    static func converting<Value>(_ call: @autoclosure () throws(SystemError) -> Value) throws(SnapshotError) -> Value {
+        do { return try call() } catch { throw SnapshotError(error) }
+    }
+
     /// The error that `code`, an `errno` value, tells of.
     static func failed(_ call: String, _ path: String, code: Int32) -> SnapshotError {
         SnapshotError(SystemError(call, path, code: code))

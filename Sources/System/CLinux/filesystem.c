@@ -7,8 +7,6 @@
 #include <linux/openat2.h>
 #include <sys/ioctl.h>
 #include <sys/syscall.h>
-#include <sys/sysmacros.h>
-#include <sys/xattr.h>
 #include <unistd.h>
 
 const uint64_t linux_resolve_beneath = RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS | RESOLVE_NO_SYMLINKS;
@@ -16,7 +14,6 @@ const uint64_t linux_resolve_in_root = RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS;
 const uint64_t linux_resolve_in_root_no_links = RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS | RESOLVE_NO_SYMLINKS;
 
 const int linux_o_path = O_PATH;
-const long linux_utime_omit = UTIME_OMIT;
 
 enum { open_attempts_max = 100 };
 
@@ -47,26 +44,3 @@ ssize_t linux_copy_file_range(int from, off_t *from_offset, int to, off_t *to_of
 }
 
 int linux_clone_file(int from, int to) { return ioctl(to, FICLONE, from); }
-
-const int linux_open_path_flags = O_PATH | O_NOFOLLOW | O_CLOEXEC;
-
-uint32_t linux_device_major(uint64_t device) { return major(device); }
-uint32_t linux_device_minor(uint64_t device) { return minor(device); }
-uint64_t linux_make_device(uint32_t major_number, uint32_t minor_number) { return makedev(major_number, minor_number); }
-
-ssize_t linux_lgetxattr(const char *path, const char *name, void *value, size_t size) {
-    return lgetxattr(path, name, value, size);
-}
-ssize_t linux_llistxattr(const char *path, char *list, size_t size) { return llistxattr(path, list, size); }
-int linux_lsetxattr(const char *path, const char *name, const void *value, size_t size) {
-    return lsetxattr(path, name, value, size, 0);
-}
-int linux_lremovexattr(const char *path, const char *name) { return lremovexattr(path, name); }
-ssize_t linux_fgetxattr(int descriptor, const char *name, void *value, size_t size) {
-    return fgetxattr(descriptor, name, value, size);
-}
-ssize_t linux_flistxattr(int descriptor, char *list, size_t size) { return flistxattr(descriptor, list, size); }
-int linux_fsetxattr(int descriptor, const char *name, const void *value, size_t size) {
-    return fsetxattr(descriptor, name, value, size, 0);
-}
-int linux_fremovexattr(int descriptor, const char *name) { return fremovexattr(descriptor, name); }

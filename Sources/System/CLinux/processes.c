@@ -17,7 +17,6 @@
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
-#include <sys/xattr.h>
 #include <unistd.h>
 
 // The thread that writes "0" moves itself, which takes no lock of the whole machine (cgroup_procs_write_start).
@@ -72,7 +71,7 @@ static int become(const struct linux_spawn_request *request) {
         if (dup2(moved[i], i) < 0) return errno;
     if (syscall(SYS_close_range, 3, ~0U, CLOSE_RANGE_CLOEXEC) < 0) return errno;
     if (restore_descriptor_limit() < 0) return errno;
-    execve(request->path, request->arguments, request->environment);
+    execve(request->path, (char *const *)request->arguments, (char *const *)request->environment);
     return errno;
 }
 
@@ -181,11 +180,8 @@ int linux_sealed_program(const char *name, const void *bytes, size_t count) {
     return -error;
 }
 
-int linux_has_attributes(int file) { return flistxattr(file, NULL, 0) > 0; }
-
 int linux_reap(int pidfd) {
     siginfo_t info = {0};
-    // It may have to wait: a tracer such as strace sees the end of a process before its parent does.
     while (waitid(P_PIDFD, (id_t)pidfd, &info, WEXITED) < 0)
         if (errno != EINTR) return -errno;
     return info.si_code == CLD_EXITED ? info.si_status : 128 + info.si_status;

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Glibc
 
 /// How much of a disk a tree takes.
@@ -9,8 +8,6 @@ package struct DiskShare: Sendable, Hashable {
     private static let attribute = UserNamespace.notePrefix + "bytes"
     /// The unit of `st_blocks` (stat(3type)).
     private static let blockBytes: Int64 = 512
-    /// Digits of the greatest number.
-    private static let digitsMax = 20
 
     package private(set) var bytes: Int64 = 0
     /// Whether some of its files have other names elsewhere: then the share changes with other trees.
@@ -22,8 +19,7 @@ package struct DiskShare: Sendable, Hashable {
         var links: [UInt64: (names: Int64, count: Int64, bytes: Int64)] = [:]
         var pending = [path]
         while let next = pending.popLast() {
-            var status = stat()
-            guard lstat(next, &status) == 0 else { continue }
+            guard let status = stat.of(next) else { continue }
             let size = Int64(status.st_blocks) * Self.blockBytes
             if status.st_mode & S_IFMT == S_IFDIR {
                 bytes += size
@@ -47,22 +43,15 @@ package struct DiskShare: Sendable, Hashable {
     ///
     /// It is read only once unless it shares files with others.
     package static func ofUnchanging(_ path: String) -> Int64 {
-        if let noted = noted(at: path) { return noted }
+        let stored = try? ExtendedAttributes.value(of: attribute, at: path, shown: path)
+        if let bytes = Int64(String(decoding: stored ?? [], as: UTF8.self)) { return bytes }
         let share = DiskShare(of: path)
         if !share.isShared {
-            let text = Array("\(share.bytes)".utf8)
-            _ = text.withUnsafeBytes { linux_lsetxattr(path, attribute, $0.baseAddress, $0.count) }
+            try? ExtendedAttributes.set(attribute, to: Array("\(share.bytes)".utf8), at: path, shown: path)
         }
         return share.bytes
     }
 
     /// Forgets what was noted of a tree, because it has changed or files of it have names in others now.
-    package static func forget(_ path: String) { _ = linux_lremovexattr(path, attribute) }
-
-    private static func noted(at path: String) -> Int64? {
-        let bytes = [UInt8](unsafeUninitializedCapacity: digitsMax) { buffer, count in
-            count = max(0, linux_lgetxattr(path, attribute, buffer.baseAddress, digitsMax))
-        }
-        return Int64(String(decoding: bytes, as: UTF8.self))
-    }
+    package static func forget(_ path: String) { try? ExtendedAttributes.remove(attribute, at: path, shown: path) }
 }

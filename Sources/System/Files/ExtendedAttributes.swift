@@ -9,9 +9,11 @@ package enum ExtendedAttributes {
     private static let capacities = [1_024, 65_536]
 
     /// The names of all attributes, in the file system's order; one that knows no attributes has none.
-    package static func names(at path: [CChar], shown: @autoclosure () -> String) throws(SystemError) -> [[CChar]] {
+    package static func names(
+        at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
+    ) throws(SystemError) -> [[CChar]] {
         do throws(SystemError) {
-            let list = try read("llistxattr", shown) { linux_llistxattr(path, $0.baseAddress, $0.count) }
+            let list = try read("llistxattr", shown) { llistxattr(path, $0.baseAddress, $0.count) }
             return list.split(separator: 0).map { $0 + [0] }
         } catch {
             guard error.code == EOPNOTSUPP else { throw error }
@@ -21,10 +23,10 @@ package enum ExtendedAttributes {
 
     /// The value of one attribute; nil when there is none of that name any more.
     package static func value(
-        of name: [CChar], at path: [CChar], shown: @autoclosure () -> String
+        of name: UnsafePointer<CChar>, at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) -> [UInt8]? {
         do throws(SystemError) {
-            return try read("lgetxattr", shown) { linux_lgetxattr(path, name, $0.baseAddress, $0.count) }
+            return try read("lgetxattr", shown) { lgetxattr(path, name, $0.baseAddress, $0.count) }
                 .map { UInt8(bitPattern: $0) }
         } catch {
             guard error.code == ENODATA else { throw error }
@@ -32,14 +34,45 @@ package enum ExtendedAttributes {
         }
     }
 
-    /// Sets one attribute; one that the file system does not know is left out.
+    /// Creates or replaces an attribute.
     package static func set(
-        _ name: String, to value: [UInt8], at path: [CChar], shown: @autoclosure () -> String
+        _ name: UnsafePointer<CChar>, to value: [UInt8], at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) {
-        let code = linux_lsetxattr(path, name, value, value.count) == 0 ? 0 : errno
-        guard code == 0 || code == EOPNOTSUPP else {
-            throw SystemError("set attribute \(name) of", shown(), code: code)
+        let code = lsetxattr(path, name, value, value.count, 0) == 0 ? 0 : errno
+        guard code == 0 else { throw SystemError("lsetxattr", shown(), code: code) }
+    }
+
+    /// Creates or replaces an attribute of an open file.
+    package static func set(
+        _ name: UnsafePointer<CChar>, to value: [UInt8], on file: FileDescriptor, shown: @autoclosure () -> String
+    ) throws(SystemError) {
+        let code = fsetxattr(file.number, name, value, value.count, 0) == 0 ? 0 : errno
+        guard code == 0 else { throw SystemError("fsetxattr", shown(), code: code) }
+    }
+
+    /// Creates or replaces an attribute, unless the file system does not support it.
+    package static func setIfSupported(
+        _ name: String, to value: [UInt8], at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
+    ) throws(SystemError) {
+        do { try set(name, to: value, at: path, shown: shown()) } catch {
+            guard error.code == EOPNOTSUPP else {
+                throw SystemError("set attribute \(name) of", error.path, code: error.code)
+            }
         }
+    }
+
+    /// Removes an attribute if it exists.
+    package static func remove(
+        _ name: UnsafePointer<CChar>, at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
+    ) throws(SystemError) {
+        let code = lremovexattr(path, name) == 0 ? 0 : errno
+        guard code == 0 || code == ENODATA else { throw SystemError("lremovexattr", shown(), code: code) }
+    }
+
+    /// Returns whether an open file has any attribute, or nil if they cannot be listed.
+    package static func exist(on file: FileDescriptor) -> Bool? {
+        let length = flistxattr(file.number, nil, 0)
+        return length < 0 ? nil : length > 0
     }
 
     private static func read(

@@ -1,8 +1,10 @@
 internal import CLinux
-internal import Glibc
+package import Glibc
 
 /// Owns an open file descriptor and closes it at its end.
 package final class FileDescriptor: Sendable {
+    private static let textBytesMax = 16 << 20
+
     package let number: Int32
 
     package init(_ number: Int32) { self.number = number }
@@ -28,6 +30,32 @@ package final class FileDescriptor: Sendable {
         return try Self.checked(result, "open", shown())
     }
 
+    /// Opens the entry `name` of this directory, close-on-exec (openat(2)).
+    ///
+    /// `shown` is the path for error messages.
+    package func open(
+        entry name: UnsafePointer<CChar>, _ flags: Int32, mode: UInt32 = 0, shown: @autoclosure () -> String
+    ) throws(SystemError) -> FileDescriptor {
+        let result = openat(number, name, flags | O_CLOEXEC, mode_t(mode))
+        return try Self.checked(result < 0 ? -errno : result, flags & O_CREAT == 0 ? "open" : "create", shown())
+    }
+
+    /// Opens a regular file below this directory for reading, without following links.
+    ///
+    /// Returns nil for other file types, which are never opened: a step must not make the node open a device.
+    package func openRegularFile(beneath path: [UInt8], shown: String) throws(SystemError) -> FileDescriptor? {
+        let found = try open(beneath: path.isEmpty ? Array(".".utf8CString) : path.cString, linux_o_path, shown: shown)
+        guard found.status?.isRegularFile == true else { return nil }
+        defer { withExtendedLifetime(found) {} }
+        return try Self.open(found.procPath, O_RDONLY)
+    }
+
+    /// Returns the contents of a system file, such as one in `/proc`, or nil if it cannot be read.
+    package static func text(at path: String) -> String? {
+        let content = try? open(path, O_RDONLY).readAll(bytesMax: textBytesMax, name: path)
+        return content.map { String(decoding: $0, as: UTF8.self) }
+    }
+
     /// Takes the result of a shim: a descriptor, or a negative errno.
     package static func checked(
         _ result: Int32, _ call: String, _ path: @autoclosure () -> String
@@ -35,6 +63,35 @@ package final class FileDescriptor: Sendable {
         guard result >= 0 else { throw SystemError(call, path(), code: -result) }
         return FileDescriptor(result)
     }
+
+    /// The status of the open file, or nil if it cannot be read.
+    package var status: stat? {
+        var status = stat()
+        return fstat(number, &status) == 0 ? status : nil
+    }
+
+    /// Returns the status of an entry of this directory without following a final link, or nil if it cannot be read.
+    package func status(of name: UnsafePointer<CChar>) -> stat? {
+        var status = stat()
+        return fstatat(number, name, &status, AT_SYMLINK_NOFOLLOW) == 0 ? status : nil
+    }
+
+    /// Returns the target of a symbolic link in this directory.
+    package func readLink(_ name: UnsafePointer<CChar>, shown: @autoclosure () -> String) throws(SystemError) -> [UInt8] {
+        var buffer = [CChar](repeating: 0, count: Int(PATH_MAX))
+        let length = readlinkat(number, name, &buffer, buffer.count)
+        guard length >= 0 else { throw SystemError("readlink", shown(), code: errno) }
+        return buffer[..<length].map { UInt8(bitPattern: $0) }
+    }
+
+    /// Waits until the descriptor is readable or at end of file; returns false if the timeout expires first.
+    package func isReadable(withinMilliseconds timeout: Int32 = 0) -> Bool {
+        var request = pollfd(fd: number, events: Int16(POLLIN), revents: 0)
+        return poll(&request, 1, timeout) > 0
+    }
+
+    /// Starts to write back dirty pages, so that syncing several files later takes a single journal commit.
+    package func startWriteback() { _ = linux_start_writeback(number) }
 
     /// A path that leads to the open file itself, whatever its name is now.
     package var procPath: String { "/proc/self/fd/\(number)" }
@@ -66,14 +123,21 @@ package final class FileDescriptor: Sendable {
         var content: [UInt8] = []
         var piece = [UInt8](repeating: 0, count: 64 << 10)
         while true {
-            let count = Glibc.read(number, &piece, piece.count)
-            if count < 0 {
-                if errno == EINTR { continue }
-                throw SystemError("read", name, code: errno)
-            }
+            let count = try piece.withUnsafeMutableBytes { buffer in
+                Result { () throws(SystemError) in try read(into: buffer, name: name) }
+            }.get()
             if count == 0 { return content }
             guard content.count + count <= bytesMax else { return nil }
             content += piece[..<count]
+        }
+    }
+
+    /// Reads up to `buffer.count` bytes at the file position; returns 0 at end of file.
+    package func read(into buffer: UnsafeMutableRawBufferPointer, name: String) throws(SystemError) -> Int {
+        while true {
+            let count = Glibc.read(number, buffer.baseAddress, buffer.count)
+            if count >= 0 { return count }
+            guard errno == EINTR else { throw SystemError("read", name, code: errno) }
         }
     }
 
@@ -108,5 +172,24 @@ package final class FileDescriptor: Sendable {
             guard count >= 0 else { throw SystemError("write", name(), code: errno) }
             done += count
         }
+    }
+}
+
+/// A file descriptor together with the path that its errors show.
+package struct OpenFile: Sendable {
+    package let descriptor: FileDescriptor
+    package let path: String
+
+    package init(_ descriptor: FileDescriptor, path: String) {
+        self.descriptor = descriptor
+        self.path = path
+    }
+
+    /// Opens the file at `path` for reading.
+    package init(_ path: String) throws(SystemError) { self.init(try .open(path, O_RDONLY), path: path) }
+
+    /// Reads up to `buffer.count` bytes at the file position; returns 0 at end of file.
+    package func read(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> Int {
+        try descriptor.read(into: buffer, name: path)
     }
 }

@@ -98,8 +98,8 @@ package enum FileTree {
                 let directory = try entry.open(path)
                 top = top ?? (directory, path)
                 for name in try DirectoryListing.names(rewinding: directory, shown: path) {
-                    let text = name.map { CChar(bitPattern: $0) } + [0]
-                    pending.append(Entry(parent: directory, parentPath: path, name: text, level: entry.level + 1))
+                    pending.append(
+                        Entry(parent: directory, parentPath: path, name: name.cString, level: entry.level + 1))
                 }
             } catch {
                 failure = failure ?? error

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Glibc
 
 /// A directory that lives from build to build, with what `du` and `prune` want to know of it.
@@ -28,14 +27,11 @@ package struct KeptDirectory: Sendable {
         let known = noted
         let kept = String(decoding: text.utf8.prefix(Self.textBytesMax), as: UTF8.self)
         let line = "\(known?.created ?? now) \(now) \((known?.uses ?? 0) + 1) \(kept)"
-        _ = Array(line.utf8).withUnsafeBytes { linux_lsetxattr(path, Self.attribute, $0.baseAddress, $0.count) }
+        try? ExtendedAttributes.set(Self.attribute, to: Array(line.utf8), at: path, shown: path)
     }
 
     private var noted: Facts? {
-        let capacity = Self.textBytesMax + 128
-        let bytes = [UInt8](unsafeUninitializedCapacity: capacity) { buffer, count in
-            count = max(0, linux_lgetxattr(path, Self.attribute, buffer.baseAddress, capacity))
-        }
+        let bytes = (try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)) ?? []
         let parts = String(decoding: bytes, as: UTF8.self).split(separator: " ", maxSplits: 3).map(String.init)
         guard parts.count >= 3, let created = Int64(parts[0]), let lastUsed = Int64(parts[1]),
             let uses = Int64(parts[2])
@@ -48,8 +44,7 @@ package struct KeptDirectory: Sendable {
     /// Nil when it is not there.
     package var facts: Facts? {
         if let noted { return noted }
-        var status = stat()
-        guard lstat(path, &status) == 0 else { return nil }
+        guard let status = stat.of(path) else { return nil }
         let (changed, written) = (Int64(status.st_ctim.tv_sec), Int64(status.st_mtim.tv_sec))
         return Facts(created: min(changed, written), lastUsed: max(changed, written), uses: 0, text: "")
     }

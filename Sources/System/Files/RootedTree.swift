@@ -43,6 +43,9 @@ package final class RootedTree: Sendable {
             return bytes.map { CChar(bitPattern: $0) } + [0]
         }
 
+        /// The parent directory; the root is its own parent.
+        package var parent: Location { Location(components: components.dropLast(), existing: 0) }
+
         /// The entry of that name below this directory.
         package func appending(_ name: [UInt8]) -> Location {
             Location(components: components + [name], existing: existing)
@@ -57,11 +60,8 @@ package final class RootedTree: Sendable {
 
     /// Opens a resolved location; a link that has appeared in it since is refused.
     package func open(_ location: Location, _ flags: Int32, mode: UInt32 = 0) throws(SystemError) -> FileDescriptor {
-        let result = location.relative.withUnsafeBufferPointer { buffer in
-            buffer.baseAddress.map {
-                linux_open_below(directory.number, $0, flags, mode_t(mode), linux_resolve_in_root_no_links)
-            } ?? -EINVAL
-        }
+        let result = linux_open_below(
+            directory.number, location.relative, flags, mode_t(mode), linux_resolve_in_root_no_links)
         return try FileDescriptor.checked(result, "open", location.text)
     }
 
@@ -86,12 +86,13 @@ package final class RootedTree: Sendable {
                 continue
             }
             components.append(name)
-            guard existing == components.count - 1, let status = status(components) else { continue }
-            let type = status.st_mode & S_IFMT
-            if type == S_IFLNK, followsLast || !pending.isEmpty {
+            guard existing == components.count - 1 else { continue }
+            let location = Location(components: components, existing: existing)
+            guard let status = status(location) else { continue }
+            if status.fileType == S_IFLNK, followsLast || !pending.isEmpty {
                 links += 1
                 guard links <= Self.linksMax else { throw SystemError("resolve", shown, code: ELOOP) }
-                let target = try readLink(components)
+                let target = try directory.readLink(location.relative, shown: location.text)
                 components.removeLast()
                 if target.first == UInt8(ascii: "/") { components = [] }
                 existing = components.count
@@ -104,28 +105,83 @@ package final class RootedTree: Sendable {
     }
 
     /// Status of a location, not following a link; nil when it does not exist.
-    package func status(_ location: Location) -> stat? { status(location.components) }
-
-    private func status(_ components: [[UInt8]]) -> stat? {
-        var status = stat()
-        let flags = AT_SYMLINK_NOFOLLOW
-        let code = Location.relative(components).withUnsafeBufferPointer { buffer in
-            buffer.baseAddress.map { fstatat(directory.number, $0, &status, flags) } ?? -1
-        }
-        return code == 0 ? status : nil
-    }
-
-    private func readLink(_ components: [[UInt8]]) throws(SystemError) -> [UInt8] {
-        var buffer = [CChar](repeating: 0, count: Int(PATH_MAX))
-        let name = Location.relative(components)
-        let length = readlinkat(directory.number, name, &buffer, buffer.count)
-        guard length >= 0 else {
-            throw SystemError("readlink", Location(components: components, existing: 0).text, code: errno)
-        }
-        return buffer[..<length].map { UInt8(bitPattern: $0) }
-    }
+    package func status(_ location: Location) -> stat? { directory.status(of: location.relative) }
 
     private static func split(_ path: [UInt8]) -> [[UInt8]] {
         path.split(separator: UInt8(ascii: "/")).map(Array.init)
+    }
+
+    /// Makes a directory with its missing parents; what exists is left as it is.
+    ///
+    /// `time` is the modification time of what is made; nil is now.
+    /// Gives what was made, outermost first.
+    @discardableResult
+    package func makeDirectories(
+        _ path: String, mode: UInt32, owner: (uid: UInt32, gid: UInt32), time: timespec? = nil
+    ) throws(SystemError) -> [Location] {
+        let location = try resolve(path)
+        guard !location.exists else {
+            guard let status = status(location), status.st_mode & S_IFMT == S_IFDIR else {
+                throw SystemError("mkdir", path, code: ENOTDIR)
+            }
+            return []
+        }
+        var made: [Location] = []
+        for count in (location.existing + 1)...location.components.count {
+            let part = Location(components: Array(location.components[..<count]), existing: count)
+            let (parent, name) = try openParent(of: part)
+            guard mkdirat(parent.number, name, mode_t(mode)) == 0 else {
+                throw SystemError("mkdir", part.text, code: errno)
+            }
+            try Self.setMetadata(parent, name, owner: owner, mode: mode, time: nil, shown: part.text)
+            made.append(part)
+        }
+        if let time { try setTimes(of: made, to: time) }
+        return made
+    }
+
+    /// Sets modification times, the innermost first: call when nothing more is made in the directories.
+    package func setTimes(of locations: [Location], to time: timespec) throws(SystemError) {
+        for location in locations.reversed() {
+            let (parent, name) = try openParent(of: location)
+            try Self.setMetadata(parent, name, owner: nil, mode: nil, time: time, shown: location.text)
+        }
+    }
+
+    /// The open parent directory of a location, and the name in it; the root itself is `.` in the root.
+    package func openParent(of location: Location) throws(SystemError) -> (directory: FileDescriptor, name: [CChar]) {
+        let parent = location.parent
+        do throws(SystemError) {
+            let directory = try open(parent, O_RDONLY | O_DIRECTORY)
+            return (directory, Location.relative(location.components.suffix(1)))
+        } catch {
+            throw error.code == ENOENT ? SystemError("lstat", parent.text, code: ENOENT) : error
+        }
+    }
+
+    /// Sets owner, mode, extended attributes and time, in the order in which each stays.
+    ///
+    /// A change of owner clears set-uid bits and `security.capability` (chown(2), capabilities(7)), so it comes first;
+    /// every write touches the time, so that comes last. A nil owner, mode or time stays. Attributes that the file system
+    /// does not know are left out.
+    package static func setMetadata(
+        _ directory: FileDescriptor, _ name: [CChar], owner: (uid: UInt32, gid: UInt32)?, mode: UInt32?,
+        attributes: [(name: String, value: [UInt8])] = [], time: timespec?, shown: String
+    ) throws(SystemError) {
+        if let owner, fchownat(directory.number, name, owner.uid, owner.gid, AT_SYMLINK_NOFOLLOW) != 0 {
+            throw SystemError("chown", shown, code: errno)
+        }
+        if let mode, fchmodat(directory.number, name, mode_t(mode & 0o7777), 0) != 0 {
+            throw SystemError("chmod", shown, code: errno)
+        }
+        if !attributes.isEmpty {
+            let entry = directory.procPath(of: name)
+            for attribute in attributes {
+                try ExtendedAttributes.setIfSupported(attribute.name, to: attribute.value, at: entry, shown: shown)
+            }
+        }
+        if let time, utimensat(directory.number, name, [time, time], AT_SYMLINK_NOFOLLOW) != 0 {
+            throw SystemError("utimensat", shown, code: errno)
+        }
     }
 }

@@ -55,13 +55,3 @@ package struct UserNamespace: Hashable, Sendable {
         return release.split { !$0.isNumber }.prefix(2).compactMap { Int($0) }
     }()
 }
-
-extension FileDescriptor {
-    private static let textBytesMax = 16 << 20
-
-    /// The content of a file of the system, such as one in `/proc`; nil if it cannot be read.
-    package static func text(at path: String) -> String? {
-        let content = try? open(path, O_RDONLY).readAll(bytesMax: textBytesMax, name: path)
-        return content.map { String(decoding: $0, as: UTF8.self) }
-    }
-}

@@ -1,5 +1,4 @@
 package import Files
-internal import Glibc
 
 /// Tells a thread that polls descriptors that its task was cancelled.
 package final class CancellationSignal: Sendable {
@@ -14,8 +13,5 @@ package final class CancellationSignal: Sendable {
     /// Wakes all threads that poll `descriptor`; again does nothing.
     package func raise() { pipe.closeWriting() }
 
-    package var isRaised: Bool {
-        var request = pollfd(fd: descriptor, events: Int16(POLLIN), revents: 0)
-        return poll(&request, 1, 0) > 0
-    }
+    package var isRaised: Bool { pipe.reading.isReadable() }
 }

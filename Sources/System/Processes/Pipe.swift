@@ -3,19 +3,19 @@ package import Files
 internal import Glibc
 internal import Synchronization
 
-/// A pipe whose reading end does not block.
+/// A pipe whose ends are closed on exec.
 package final class Pipe: Sendable {
     package let reading: FileDescriptor
     private let writer: Mutex<FileDescriptor?>
 
-    /// Opens a pipe whose ends no program inherits.
-    package init() throws(SystemError) {
+    /// Opens a pipe; by default, reads do not block.
+    package init(blocksReads: Bool = false) throws(SystemError) {
         var ends: [Int32] = [-1, -1]
         let code = linux_pipe(&ends)
         guard code == 0 else { throw SystemError("pipe2", code: -code) }
         reading = FileDescriptor(ends[0])
         writer = Mutex(FileDescriptor(ends[1]))
-        _ = fcntl(ends[0], F_SETFL, O_NONBLOCK)
+        if !blocksReads { _ = fcntl(ends[0], F_SETFL, O_NONBLOCK) }
     }
 
     /// The writing end, for a child; `closeWriting` lets go of ours.

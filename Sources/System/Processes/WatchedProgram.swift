@@ -51,11 +51,9 @@ package struct WatchedProgram: Sendable {
     ) throws(SystemError) -> (end: End, output: [UInt8]) {
         if cancellation.isRaised { return (.cancelled, []) }
         let (output, errors) = (try Pipe(), try Pipe())
-        let null = try FileDescriptor.open("/dev/null", O_RDONLY)
-        let process = try ChildProcess.start(
-            .init(
-                command: command, environment: environment, directory: directory, standardInput: input ?? null,
-                standardOutput: output.writing, standardError: errors.writing))
+        let process = try ChildProcess(
+            command, environment: environment, directory: directory, input: input, output: output.writing,
+            errors: errors.writing)
         output.closeWriting()
         errors.closeWriting()
         var printed: [UInt8] = []

@@ -101,8 +101,8 @@ package enum NamespaceEntry {
 
     private static func find(_ program: String) throws(RootlessError) -> String {
         let path = (getenv("PATH").map { String(cString: $0) } ?? "") + ":/usr/bin"
-        let candidates = path.split(separator: ":").filter { $0.hasPrefix("/") }.map { "\($0)/\(program)" }
-        guard let found = candidates.first(where: { access($0, X_OK) == 0 }) else {
+        let directories = path.split(separator: ":").filter { $0.hasPrefix("/") }
+        guard let found = ChildProcess.findProgram(program, in: directories) else {
             throw RootlessError("there is no program `\(program)`; run `sudo apt install uidmap`")
         }
         return found
@@ -112,10 +112,7 @@ package enum NamespaceEntry {
         var said: [UInt8] = []
         do throws(SystemError) {
             let output = try Pipe()
-            let process = try ChildProcess.start(
-                .init(
-                    command: command, directory: "/", standardInput: try FileDescriptor.open("/dev/null", O_RDONLY),
-                    standardOutput: output.writing, standardError: output.writing))
+            let process = try ChildProcess(command, output: output.writing, errors: output.writing)
             output.closeWriting()
             guard process.wait() != 0 else { return }
             said = try output.reading.readAll(bytesMax: messageBytesMax, name: command[0]) ?? []

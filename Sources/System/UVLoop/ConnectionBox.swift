@@ -31,22 +31,15 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
 
     func connect(to address: SocketAddress, completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
         guard let socket = pointer(as: uv_tcp_t.self) else { throw .stopping("uv_tcp_connect") }
-        let request = ConnectRequest(subject: address.description, completed: completed)
-        let status: Int32
-        do {
-            status = try address.withKernelForm { target in
-                uv_tcp_connect(request.pointer, socket, target) { pointer, status in
-                    ConnectRequest.take(pointer)?.finish(status)
-                }
+        let subject = address.description
+        let status = try address.withKernelForm { target in
+            LoopRequest.start(uv_connect_t.self) { request in
+                uv_tcp_connect(request, socket, target) { LoopRequest.finish($0?.pointee.data, $1) }
+            } completed: { _, status in
+                completed(status < 0 ? UVError(call: "connect", code: status, subject: subject) : nil)
             }
-        } catch {
-            request.abandon()
-            throw error
         }
-        guard status == 0 else {
-            request.abandon()
-            throw UVError(call: "uv_tcp_connect", code: status, subject: address.description)
-        }
+        try UVError.check(status, "uv_tcp_connect", subject)
     }
 
     func startReading(
@@ -99,16 +92,10 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
 
     func write(_ bytes: [UInt8], completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
         guard let stream else { throw .stopping("uv_write") }
-        let sent = tryWrite(bytes, stream)
-        let request = WriteRequest(remainder: bytes[sent...], completed: completed)
-        var part = request.buffer
-        let status = uv_write(request.pointer, stream, &part, 1) { pointer, status in
-            WriteRequest.take(pointer)?.finish(status)
-        }
-        guard status == 0 else {
-            request.abandon()
-            throw UVError(call: "uv_write", code: status)
-        }
+        let rest = bytes[bytes.withUnsafeBytes { Self.tryWrite($0, stream) }...]
+        let block = ByteBlock(capacity: rest.count)
+        _ = UnsafeMutableBufferPointer(start: block.start, count: rest.count).initialize(fromContentsOf: rest)
+        try Self.queueWrite(block, 0..<rest.count, to: stream, completed: completed)
     }
 
     /// Writes `block[..<count]`, which must not change until then; true when the kernel took all of it at once, and
@@ -119,23 +106,25 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
         guard let stream else { throw .stopping("uv_write") }
         let sent = Self.tryWrite(block.bytes(0..<count), stream)
         guard sent < count else { return true }
-        let request = BlockWriteRequest(block: block, completed: completed)
-        var part = Self.buffer(block.bytes(sent..<count))
-        let status = uv_write(request.pointer, stream, &part, 1) { pointer, status in
-            BlockWriteRequest.take(pointer)?.finish(status)
-        }
-        guard status == 0 else {
-            request.abandon()
-            throw UVError(call: "uv_write", code: status)
-        }
+        try Self.queueWrite(block, sent..<count, to: stream, completed: completed)
         return false
     }
 
-    /// Writes what the kernel takes at once without a copy: the number of bytes, 0 when others are waiting.
-    private func tryWrite(_ bytes: [UInt8], _ stream: UnsafeMutablePointer<uv_stream_t>) -> Int {
-        bytes.withUnsafeBytes { Self.tryWrite($0, stream) }
+    /// Queues a write and retains `block` until it has completed.
+    private static func queueWrite(
+        _ block: ByteBlock, _ range: Range<Int>, to stream: UnsafeMutablePointer<uv_stream_t>,
+        completed: @escaping @Sendable (UVError?) -> Void
+    ) throws(UVError) {
+        var part = buffer(block.bytes(range))
+        let status = LoopRequest.start(uv_write_t.self) { request in
+            uv_write(request, stream, &part, 1) { LoopRequest.finish($0?.pointee.data, $1) }
+        } completed: { _, status in
+            withExtendedLifetime(block) { completed(status < 0 ? UVError(call: "write", code: status) : nil) }
+        }
+        try UVError.check(status, "uv_write")
     }
 
+    /// Writes what the kernel accepts immediately; returns the byte count, which is 0 if earlier writes are queued.
     private static func tryWrite(_ bytes: UnsafeRawBufferPointer, _ stream: UnsafeMutablePointer<uv_stream_t>) -> Int {
         var part = buffer(bytes)
         return max(0, Int(uv_try_write(stream, &part, 1)))  // A failure shows again in uv_write.
@@ -150,92 +139,5 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
     override func closed() {
         receive = nil
         lend = nil
-    }
-}
-
-/// A connect in flight: lives until its callback.
-private final class ConnectRequest {
-    let pointer = UnsafeMutablePointer<uv_connect_t>.allocate(capacity: 1)
-    private let subject: String
-    private let completed: @Sendable (UVError?) -> Void
-
-    init(subject: String, completed: @escaping @Sendable (UVError?) -> Void) {
-        self.subject = subject
-        self.completed = completed
-        pointer.pointee.data = Unmanaged.passRetained(self).toOpaque()
-    }
-
-    deinit { pointer.deallocate() }
-
-    static func take(_ pointer: UnsafeMutablePointer<uv_connect_t>?) -> ConnectRequest? {
-        guard let data = pointer?.pointee.data else { return nil }
-        return Unmanaged<ConnectRequest>.fromOpaque(data).takeRetainedValue()
-    }
-
-    func abandon() { _ = Self.take(pointer) }
-
-    func finish(_ status: Int32) {
-        completed(status < 0 ? UVError(call: "connect", code: status, subject: subject) : nil)
-    }
-}
-
-/// A write in flight: owns a copy of the bytes until its callback.
-private final class WriteRequest {
-    let pointer = UnsafeMutablePointer<uv_write_t>.allocate(capacity: 1)
-    private let bytes: UnsafeMutableBufferPointer<UInt8>
-    private let completed: @Sendable (UVError?) -> Void
-
-    init(remainder: ArraySlice<UInt8>, completed: @escaping @Sendable (UVError?) -> Void) {
-        bytes = .allocate(capacity: remainder.count)
-        _ = bytes.initialize(fromContentsOf: remainder)
-        self.completed = completed
-        pointer.pointee.data = Unmanaged.passRetained(self).toOpaque()
-    }
-
-    deinit {
-        pointer.deallocate()
-        bytes.deallocate()
-    }
-
-    var buffer: uv_buf_t {
-        uv_buf_init(
-            UnsafeMutableRawPointer(bytes.baseAddress)?.assumingMemoryBound(to: CChar.self), UInt32(bytes.count))
-    }
-
-    static func take(_ pointer: UnsafeMutablePointer<uv_write_t>?) -> WriteRequest? {
-        guard let data = pointer?.pointee.data else { return nil }
-        return Unmanaged<WriteRequest>.fromOpaque(data).takeRetainedValue()
-    }
-
-    func abandon() { _ = Self.take(pointer) }
-
-    func finish(_ status: Int32) {
-        completed(status < 0 ? UVError(call: "write", code: status) : nil)
-    }
-}
-
-/// A write of a block in flight: keeps the block until its callback.
-private final class BlockWriteRequest {
-    let pointer = UnsafeMutablePointer<uv_write_t>.allocate(capacity: 1)
-    private let block: ByteBlock
-    private let completed: @Sendable (UVError?) -> Void
-
-    init(block: ByteBlock, completed: @escaping @Sendable (UVError?) -> Void) {
-        self.block = block
-        self.completed = completed
-        pointer.pointee.data = Unmanaged.passRetained(self).toOpaque()
-    }
-
-    deinit { pointer.deallocate() }
-
-    static func take(_ pointer: UnsafeMutablePointer<uv_write_t>?) -> BlockWriteRequest? {
-        guard let data = pointer?.pointee.data else { return nil }
-        return Unmanaged<BlockWriteRequest>.fromOpaque(data).takeRetainedValue()
-    }
-
-    func abandon() { _ = Self.take(pointer) }
-
-    func finish(_ status: Int32) {
-        completed(status < 0 ? UVError(call: "write", code: status) : nil)
     }
 }

@@ -16,9 +16,6 @@ class HandleBox: @unchecked Sendable {
 
     deinit { memory?.deallocate() }
 
-    /// Whether the handle can be used.
-    var isOpen: Bool { memory.map { uv_is_closing(Self.handle($0)) == 0 } ?? false }
-
     /// The handle as `Handle`; nil once closed.
     func pointer<Handle>(as type: Handle.Type) -> UnsafeMutablePointer<Handle>? {
         guard let memory, uv_is_closing(Self.handle(memory)) == 0 else { return nil }

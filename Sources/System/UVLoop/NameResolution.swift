@@ -14,46 +14,24 @@ extension LoopThread {
 
     private func startResolving(host: String, port: UInt16, completed: @escaping @Sendable (Answer) -> Void) {
         guard !isStopping else { return completed(.failure(.stopping("uv_getaddrinfo"))) }
-        let request = NameRequest(host: host, port: port, completed: completed)
         var hints = addrinfo()
         hints.ai_socktype = Int32(SOCK_STREAM.rawValue)
         hints.ai_family = AF_UNSPEC
-        let status = uv_getaddrinfo(
-            pointer, request.pointer,
-            { pointer, status, answers in
-                NameRequest.take(pointer)?.finish(status, answers)
-                uv_freeaddrinfo(answers)
-            }, host, nil, &hints)
-        guard status != 0 else { return }
-        NameRequest.take(request.pointer)?.finish(status, nil)
-    }
-}
-
-/// A look-up in flight: lives until its callback.
-private final class NameRequest {
-    let pointer = UnsafeMutablePointer<uv_getaddrinfo_t>.allocate(capacity: 1)
-    private let host: String
-    private let port: UInt16
-    private let completed: @Sendable (LoopThread.Answer) -> Void
-
-    init(host: String, port: UInt16, completed: @escaping @Sendable (LoopThread.Answer) -> Void) {
-        self.host = host
-        self.port = port
-        self.completed = completed
-        pointer.pointee.data = Unmanaged.passRetained(self).toOpaque()
-    }
-
-    deinit { pointer.deallocate() }
-
-    static func take(_ pointer: UnsafeMutablePointer<uv_getaddrinfo_t>?) -> NameRequest? {
-        guard let data = pointer?.pointee.data else { return nil }
-        return Unmanaged<NameRequest>.fromOpaque(data).takeRetainedValue()
-    }
-
-    func finish(_ status: Int32, _ answers: UnsafeMutablePointer<addrinfo>?) {
-        guard status == 0 else {
-            return completed(.failure(UVError(call: "uv_getaddrinfo", code: status, subject: host)))
+        let failure = { Answer.failure(UVError(call: "uv_getaddrinfo", code: $0, subject: host)) }
+        let status = LoopRequest.start(uv_getaddrinfo_t.self) { request in
+            uv_getaddrinfo(
+                pointer, request,
+                { request, status, answers in
+                    LoopRequest.finish(request?.pointee.data, status)
+                    uv_freeaddrinfo(answers)
+                }, host, nil, &hints)
+        } completed: { request, status in
+            completed(status == 0 ? .success(Self.addresses(in: request.pointee.addrinfo, port: port)) : failure(status))
         }
+        if status != 0 { completed(failure(status)) }
+    }
+
+    private static func addresses(in answers: UnsafeMutablePointer<addrinfo>?, port: UInt16) -> [SocketAddress] {
         var found: [SocketAddress] = []
         var next = answers
         while let answer = next {
@@ -63,6 +41,6 @@ private final class NameRequest {
             }
             next = answer.pointee.ai_next
         }
-        completed(.success(found))
+        return found
     }
 }

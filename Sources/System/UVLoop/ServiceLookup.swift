@@ -1,5 +1,4 @@
 internal import CLinux
-internal import CUV
 
 /// One SRV record (RFC 2782): where a service is offered.
 package struct ServiceRecord: Sendable, Hashable {
@@ -29,74 +28,29 @@ extension LoopThread {
     /// The system's resolver is asked on a thread of libuv's pool, as it blocks.
     package func serviceRecords(of name: String) async throws(ServiceLookupError) -> [ServiceRecord] {
         let answer = await withCheckedContinuation {
-            (continuation: CheckedContinuation<ServiceRequest.Answer, Never>) in
-            perform { self.startLookUp(name) { continuation.resume(returning: $0) } }
+            (continuation: CheckedContinuation<Result<[ServiceRecord], ServiceLookupError>, Never>) in
+            perform {
+                let failure = ServiceLookupError(name: name, reason: "the node is shutting down", isAnswer: false)
+                guard !self.isStopping else { return continuation.resume(returning: .failure(failure)) }
+                self.offload { continuation.resume(returning: Self.queryServiceRecords(of: name)) } then: {}
+            }
         }
         return try answer.get()
     }
 
-    private func startLookUp(_ name: String, _ completed: @escaping @Sendable (ServiceRequest.Answer) -> Void) {
-        let failure = ServiceLookupError(name: name, reason: "the node stops", isAnswer: false)
-        guard !isStopping else { return completed(.failure(failure)) }
-        let request = ServiceRequest(name: name, completed: completed)
-        let status = uv_queue_work(
-            pointer, request.pointer, { ServiceRequest.of($0)?.ask() },
-            { pointer, _ in ServiceRequest.take(pointer)?.finish() })
-        if status != 0 { ServiceRequest.take(request.pointer)?.finish() }
-    }
-}
-
-/// A question in flight: lives until its callback.
-// @unchecked: the pool's thread writes `answer` before libuv calls back on the loop's thread, which reads it.
-private final class ServiceRequest: @unchecked Sendable {
-    typealias Answer = Result<[ServiceRecord], ServiceLookupError>
-
-    let pointer = UnsafeMutablePointer<uv_work_t>.allocate(capacity: 1)
-    private let name: String
-    private let completed: @Sendable (Answer) -> Void
-    private var answer: Answer
-
-    init(name: String, completed: @escaping @Sendable (Answer) -> Void) {
-        self.name = name
-        self.completed = completed
-        answer = .failure(ServiceLookupError(name: name, reason: "it was not asked", isAnswer: false))
-        pointer.pointee.data = Unmanaged.passRetained(self).toOpaque()
-    }
-
-    deinit { pointer.deallocate() }
-
-    static func of(_ pointer: UnsafeMutablePointer<uv_work_t>?) -> ServiceRequest? {
-        guard let data = pointer?.pointee.data else { return nil }
-        return Unmanaged<ServiceRequest>.fromOpaque(data).takeUnretainedValue()
-    }
-
-    static func take(_ pointer: UnsafeMutablePointer<uv_work_t>?) -> ServiceRequest? {
-        guard let data = pointer?.pointee.data else { return nil }
-        return Unmanaged<ServiceRequest>.fromOpaque(data).takeRetainedValue()
-    }
-
-    func ask() {
-        var records = [linux_service_record](
-            repeating: linux_service_record(), count: Int(LoopThread.serviceRecordsMax))
-        let count = linux_service_records(name, &records, LoopThread.serviceRecordsMax)
+    /// Blocks its thread.
+    private static func queryServiceRecords(of name: String) -> Result<[ServiceRecord], ServiceLookupError> {
+        var records = [linux_service_record](repeating: linux_service_record(), count: Int(serviceRecordsMax))
+        let count = linux_service_records(name, &records, serviceRecordsMax)
         guard count >= 0 else {
+            let reason = String(cString: linux_resolver_error(count))
             // HOST_NOT_FOUND is 1, NO_DATA is 4.
-            answer = .failure(
-                ServiceLookupError(
-                    name: name, reason: String(cString: linux_resolver_error(count)),
-                    isAnswer: count == -1 || count == -4))
-            return
+            return .failure(ServiceLookupError(name: name, reason: reason, isAnswer: count == -1 || count == -4))
         }
-        answer = .success(
-            records.prefix(Int(count)).map { record in
-                ServiceRecord(
-                    priority: record.priority, weight: record.weight, port: record.port, target: Self.text(record))
-            }.sorted { ($0.priority, $1.weight) < ($1.priority, $0.weight) })
+        let found = records.prefix(Int(count)).map { record in
+            let target = withUnsafeBytes(of: record.target) { String(decoding: $0.prefix { $0 != 0 }, as: UTF8.self) }
+            return ServiceRecord(priority: record.priority, weight: record.weight, port: record.port, target: target)
+        }
+        return .success(found.sorted { ($0.priority, $1.weight) < ($1.priority, $0.weight) })
     }
-
-    private static func text(_ record: linux_service_record) -> String {
-        withUnsafeBytes(of: record.target) { String(decoding: $0.prefix { $0 != 0 }, as: UTF8.self) }
-    }
-
-    func finish() { completed(answer) }
 }

@@ -28,6 +28,13 @@ package struct TCPConnection: ~Copyable {
 
     deinit { box.release() }
 
+    /// The socket's file descriptor; nil before it is opened and after it is closed.
+    private var descriptor: Int32? {
+        var number: Int32 = -1
+        guard let handle = box.handle, uv_fileno(handle, &number) == 0 else { return nil }
+        return number
+    }
+
     /// Connects; `completed` gets nil or the failure, exactly once, also when the connection is closed before.
     package func connect(to address: SocketAddress, completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
         try box.connect(to: address, completed: completed)
@@ -77,10 +84,9 @@ package struct TCPConnection: ~Copyable {
     /// Sends small writes at once, and lets the kernel hold at most `bytes` that were not sent yet, so that what is
     /// written later need not wait behind megabytes.
     package func preferLatency(unsentBytesMax bytes: Int32) {
-        guard let socket = box.pointer(as: uv_tcp_t.self), let stream = box.handle else { return }
+        guard let socket = box.pointer(as: uv_tcp_t.self) else { return }
         uv_tcp_nodelay(socket, 1)
-        var descriptor: Int32 = -1
-        guard uv_fileno(stream, &descriptor) == 0 else { return }
+        guard let descriptor else { return }
         var limit = bytes
         setsockopt(descriptor, Int32(IPPROTO_TCP), TCP_NOTSENT_LOWAT, &limit, socklen_t(MemoryLayout<Int32>.size))
     }
@@ -89,8 +95,7 @@ package struct TCPConnection: ~Copyable {
     ///
     /// A lower bound when there was too little to send. Nil before anything was measured.
     package var deliveryRate: (bytesPerSecond: Double, isLowerBound: Bool)? {
-        var descriptor: Int32 = -1
-        guard let stream = box.handle, uv_fileno(stream, &descriptor) == 0 else { return nil }
+        guard let descriptor else { return nil }
         var isLowerBound: Int32 = 0
         let rate = linux_delivery_rate(descriptor, &isLowerBound)
         return rate > 0 ? (Double(rate), isLowerBound != 0) : nil
@@ -98,8 +103,7 @@ package struct TCPConnection: ~Copyable {
 
     /// The number of times in a row that the kernel has resent the same segment without an acknowledgement.
     package var retransmissions: Int {
-        var descriptor: Int32 = -1
-        guard let stream = box.handle, uv_fileno(stream, &descriptor) == 0 else { return 0 }
+        guard let descriptor else { return 0 }
         return Int(max(0, linux_retransmissions(descriptor)))
     }
 
@@ -107,8 +111,7 @@ package struct TCPConnection: ~Copyable {
     ///
     /// An ordinary close would wait behind data that does not get through.
     package func resetOnClose() {
-        var descriptor: Int32 = -1
-        guard let stream = box.handle, uv_fileno(stream, &descriptor) == 0 else { return }
+        guard let descriptor else { return }
         var option = linger(l_onoff: 1, l_linger: 0)
         setsockopt(descriptor, SOL_SOCKET, SO_LINGER, &option, socklen_t(MemoryLayout<linger>.size))
     }

@@ -28,8 +28,7 @@ extension ContainerExecutor {
             if let tree { inputs.append(tree) }
             op.mounts.append(mount)
         }
-        let request = try await gather(
-            op.withAbsoluteMounts, resources: nil, inputs: inputs, context: context)
+        let request = try await gather(op, resources: nil, inputs: inputs, context: context)
         do {
             return try await BlockingThread.run { [self] in
                 try OperationError.ofOperation { try open(request, platform: wanted.platform, released) }

@@ -14,8 +14,7 @@ struct ContainerFiles {
 
     func readFile(_ path: String, range: Range<Int64>?) throws -> [UInt8] {
         let file = try opened(path, O_RDONLY | O_NONBLOCK | O_NOCTTY, verb: "open")
-        var status = Glibc.stat()
-        guard fstat(file.number, &status) == 0, status.st_mode & S_IFMT == S_IFREG else {
+        guard let status = file.status, status.isRegularFile else {
             throw BuildError("read \(path): is not a regular file")
         }
         let length = Int64(status.st_size)
@@ -84,13 +83,10 @@ struct ContainerFiles {
         result.uid = status.st_uid
         result.gid = status.st_gid
         result.modified = Int64(status.st_mtim.tv_sec) * 1_000_000_000 + Int64(status.st_mtim.tv_nsec)
-        if status.st_mode & S_IFMT == S_IFLNK { result.linkName = target(of: location) }
+        if status.fileType == S_IFLNK {
+            let target = try? tree.directory.readLink(location.relative, shown: name)
+            result.linkName = String(decoding: target ?? [], as: UTF8.self)
+        }
         return result
-    }
-
-    private func target(of location: RootedTree.Location) -> String {
-        var buffer = [CChar](repeating: 0, count: Int(PATH_MAX))
-        let length = readlinkat(tree.directory.number, location.relative, &buffer, buffer.count)
-        return String(decoding: buffer.prefix(max(0, length)).map { UInt8(bitPattern: $0) }, as: UTF8.self)
     }
 }

@@ -13,12 +13,8 @@ enum ContainerMeta {
         meta.extraHosts = container.extraHosts
         if meta.cwd.isEmpty { meta.cwd = "/" }
         // The program may be one for an emulator of that system.
-        if platform?.os == "windows", !has("PATH", in: meta) { meta.env.append(windowsPath) }
-        if request.hasTerminal, !has("TERM", in: meta) { meta.env.append("TERM=xterm") }
+        if platform?.os == "windows", !meta.env.defines("PATH") { meta.env.append(windowsPath) }
+        if request.hasTerminal, !meta.env.defines("TERM") { meta.env.append("TERM=xterm") }
         return meta
-    }
-
-    private static func has(_ name: String, in meta: Pb_Meta) -> Bool {
-        meta.env.contains { $0.hasPrefix(name + "=") }
     }
 }

@@ -1,8 +1,8 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Interfaces
 internal import Processes
+internal import Sockets
 
 /// Carries bytes, signals and sizes between a process in a container and its client until its runtime has ended.
 ///
@@ -13,7 +13,7 @@ struct ProcessPump {
         var input: InputEnd?
         var outputs: [(stream: Int, source: FileDescriptor)] = []
         /// Where the runtime gives the terminal, which then takes the place of the others.
-        var console: BundleSocket?
+        var console: UnixListener?
     }
 
     /// What may become ready.
@@ -41,14 +41,14 @@ struct ProcessPump {
     /// Set for a container without a PID namespace of its own.
     var background: BackgroundProcesses?
 
-    private var streams: Streams
-    private var hasStarted = false
+    var streams: Streams
+    var hasStarted = false
     /// The process itself; nil before it runs, and when it had ended before anybody looked.
-    private var target: FileDescriptor?
-    private var size: ProcessLink.TerminalSize?
-    private var hasTerminal = false
-    private var isCancelled = false
-    private var killAttempts = 0
+    var target: ChildProcess.Grandchild?
+    var size: ProcessLink.TerminalSize?
+    var hasTerminal = false
+    var isCancelled = false
+    var killAttempts = 0
 
     private static let pieceBytes = 32 << 10
     /// What is read of each stream after the end, when somebody who was left behind still writes.
@@ -58,22 +58,6 @@ struct ProcessPump {
     private static let killIntervalMilliseconds: Int32 = 10
     /// Attempts after which the runtime itself is killed.
     private static let killAttemptsMax = 300
-
-    init(
-        runtime: ChildProcess, pidPath: String, streams: Streams, link: ProcessLink, cancellation: CancellationSignal,
-        groups: ControlGroups, sockets: [SSHSocket], accepted: @escaping @Sendable (String, FileDescriptor) -> Void,
-        started: @escaping @Sendable () -> Void
-    ) {
-        self.runtime = runtime
-        self.pidPath = pidPath
-        self.streams = streams
-        self.link = link
-        self.cancellation = cancellation
-        self.groups = groups
-        self.sockets = sockets
-        self.accepted = accepted
-        self.started = started
-    }
 
     /// Gives the exit code of the runtime, which is the process's own if that ran.
     mutating func run() -> Int32 {
@@ -135,47 +119,31 @@ struct ProcessPump {
     }
 
     private mutating func carryOut(_ orders: ProcessLink.Orders) {
-        if let target { for signal in orders.signals { _ = linux_signal(target.number, signal) } }
+        if let target { for signal in orders.signals { target.send(signal: signal) } }
         guard streams.console == nil else { return }
         // A terminal has no end of input: its other side ends it with the process.
         if orders.isInputOver, !hasTerminal { closeInput() }
-        if let wanted = orders.size, wanted != size, let terminal = streams.input {
-            _ = linux_resize_terminal(terminal.number, wanted.rows, wanted.columns)
+        if let wanted = orders.size, wanted != size, let terminal = streams.input?.descriptor {
+            try? terminal.resizeTerminal(rows: wanted.rows, columns: wanted.columns)
             size = wanted
         }
     }
 
     private mutating func takeTerminal() {
-        guard let connection = streams.console?.acceptConnection() else { return }
-        let number = linux_receive_descriptor(connection.number)
-        guard number >= 0 else { return }
-        let terminal = FileDescriptor(number)
-        _ = fcntl(number, F_SETFL, fcntl(number, F_GETFL) | O_NONBLOCK)
+        guard let terminal = streams.console?.receiveDescriptor() else { return }
+        _ = fcntl(terminal.number, F_SETFL, fcntl(terminal.number, F_GETFL) | O_NONBLOCK)
         streams = Streams(input: InputEnd(terminal), outputs: [(1, terminal)])
         hasTerminal = true
     }
 
     /// Opens the process once the runtime has named it: its number may mean another one later.
     private mutating func noticeStart() {
-        guard !hasStarted, let text = ControlGroups.contentOf(pidPath),
+        guard !hasStarted, let text = FileDescriptor.text(at: pidPath),
             let pid = Int32(text.filter { !$0.isWhitespace })
         else { return }
         hasStarted = true
-        let number = linux_open_process(pid)
-        if number >= 0 {
-            let process = FileDescriptor(number)
-            if Self.parent(of: pid) == runtime.pid { target = process }
-        }
+        target = runtime.child(pid)
         started()
-    }
-
-    /// The fourth field of proc_pid_stat(5); the second one may have any characters.
-    private static func parent(of pid: Int32) -> Int32? {
-        guard let text = ControlGroups.contentOf("/proc/\(pid)/stat"), let end = text.lastIndex(of: ")") else {
-            return nil
-        }
-        let fields = text[text.index(after: end)...].split(separator: " ")
-        return fields.count > 1 ? Int32(fields[1]) : nil
     }
 
     private mutating func kill() {
@@ -217,11 +185,6 @@ struct ProcessPump {
     /// What the process wrote last is still in its streams.
     private func drain(_ index: Int) {
         var rest = Self.restBytesMax
-        while rest > 0, hasBytes(streams.outputs[index].source), let count = forward(index) { rest -= max(1, count) }
-    }
-
-    private func hasBytes(_ source: FileDescriptor) -> Bool {
-        var request = pollfd(fd: source.number, events: Int16(POLLIN), revents: 0)
-        return poll(&request, 1, 0) > 0
+        while rest > 0, streams.outputs[index].source.isReadable(), let count = forward(index) { rest -= max(1, count) }
     }
 }

@@ -1,22 +1,25 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Interfaces
 internal import Processes
+internal import Sockets
 internal import Synchronization
 
 /// Our end of a process's input, which has to be closed while others still know it.
 final class InputEnd: Sendable {
     /// Good until `close`.
     let number: Int32
-    private let descriptor: Mutex<FileDescriptor?>
+    private let owned: Mutex<FileDescriptor?>
 
     init(_ descriptor: FileDescriptor) {
         number = descriptor.number
-        self.descriptor = Mutex(descriptor)
+        owned = Mutex(descriptor)
     }
 
-    func close() { descriptor.withLock { $0 = nil } }
+    /// Nil after `close`.
+    var descriptor: FileDescriptor? { owned.withLock { $0 } }
+
+    func close() { owned.withLock { $0 = nil } }
 }
 
 /// Both ends of what a new process reads and writes; the runtime's close with this value.
@@ -32,10 +35,12 @@ struct ProcessStreams {
         var own = ProcessPump.Streams()
         var ends = [nowhere, nowhere, nowhere]
         if request.hasTerminal {
-            own.console = try BundleSocket(directory: bundle, name: Self.consoleName(name))
+            own.console = try UnixListener(directory: bundle, name: Self.consoleName(name))
         } else {
             if request.descriptors.contains(0) {
-                let pipe = try Self.inputPipe()
+                // Programs expect their standard input to block.
+                let pipe = try Pipe(blocksReads: true)
+                _ = fcntl(pipe.writing.number, F_SETFL, O_NONBLOCK)
                 ends[0] = pipe.reading
                 own.input = InputEnd(pipe.writing)
             }
@@ -50,13 +55,4 @@ struct ProcessStreams {
     }
 
     static func consoleName(_ name: String) -> String { "\(name).console" }
-
-    /// A pipe whose writing end does not block; programs expect that the other one does.
-    private static func inputPipe() throws(SystemError) -> (reading: FileDescriptor, writing: FileDescriptor) {
-        var ends: [Int32] = [-1, -1]
-        let code = linux_pipe(&ends)
-        guard code == 0 else { throw SystemError("pipe2", code: -code) }
-        _ = fcntl(ends[1], F_SETFL, O_NONBLOCK)
-        return (FileDescriptor(ends[0]), FileDescriptor(ends[1]))
-    }
 }

@@ -1,8 +1,9 @@
 internal import Files
 internal import Glibc
-internal import LLB
 package import Interfaces
+internal import LLB
 internal import Processes
+internal import Sockets
 internal import Synchronization
 internal import Tasks
 
@@ -136,9 +137,9 @@ package final class StepContainer: BuildContainer {
         let arguments = request.meta.args
         process.run { [self] link, started in
             var pump = ProcessPump(
-                runtime: runtime, pidPath: pidPath, streams: streams, link: link, cancellation: cancellation,
+                runtime: runtime, pidPath: pidPath, link: link, cancellation: cancellation,
                 groups: run.groups, sockets: sockets, accepted: { accepted.yield((agentID: $0, socket: $1)) },
-                started: started)
+                started: started, streams: streams)
             if run.sharesPIDNamespace { pump.background = BackgroundProcesses(pidPath: pidPath) }
             guard let subject else { return pump.run() }
             let monitor = ResourceMonitor(subject)

@@ -1,3 +1,4 @@
+internal import Files
 internal import Glibc
 internal import Synchronization
 
@@ -12,8 +13,7 @@ package final class DeviceListing: Sendable {
 
         init(_ path: String) {
             self.path = path
-            var status = stat()
-            guard stat(path, &status) == 0 else { return }
+            guard let status = stat.of(path, followingLinks: true) else { return }
             inode = UInt64(status.st_ino)
             bytes = Int64(status.st_size)
             changed = [status.st_ctim.tv_sec, status.st_ctim.tv_nsec]

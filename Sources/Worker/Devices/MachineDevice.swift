@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 
@@ -20,10 +19,9 @@ struct MachineDevice {
     /// Every node below `/dev`, in the order of their names.
     static func all(below directory: String = "/dev", depth: Int = 0) -> [MachineDevice] {
         (DirectoryListing.names(directory) ?? []).sorted().flatMap { name -> [MachineDevice] in
-            var status = stat()
             let path = "\(directory)/\(name)"
-            guard depth > 0 || !excluded.contains(name), lstat(path, &status) == 0 else { return [] }
-            switch status.st_mode & S_IFMT {
+            guard depth > 0 || !excluded.contains(name), let status = stat.of(path) else { return [] }
+            switch status.fileType {
             case S_IFDIR: return depth < depthMax ? all(below: path, depth: depth + 1) : []
             case S_IFCHR: return [MachineDevice(path, "c", status)]
             case S_IFBLK: return [MachineDevice(path, "b", status)]
@@ -44,9 +42,8 @@ struct MachineDevice {
 
     /// The node at a path; nil when there is none.
     init?(at path: String) {
-        var status = stat()
-        guard stat(path, &status) == 0 else { return nil }
-        switch status.st_mode & S_IFMT {
+        guard let status = stat.of(path, followingLinks: true) else { return nil }
+        switch status.fileType {
         case S_IFCHR: self.init(path, "c", status)
         case S_IFBLK: self.init(path, "b", status)
         default: return nil
@@ -56,8 +53,8 @@ struct MachineDevice {
     private init(_ path: String, _ type: String, _ status: stat) {
         self.path = path
         self.type = type
-        major = Int64(linux_device_major(UInt64(status.st_rdev)))
-        minor = Int64(linux_device_minor(UInt64(status.st_rdev)))
+        major = Int64(DeviceNumber(status.st_rdev).major)
+        minor = Int64(DeviceNumber(status.st_rdev).minor)
         mode = Int64(status.st_mode & 0o7777)
         uid = Int64(status.st_uid)
         gid = Int64(status.st_gid)

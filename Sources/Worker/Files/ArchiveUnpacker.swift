@@ -23,7 +23,7 @@ struct ArchiveUnpacker {
         let count = pread(file.number, &head, head.count, 0)
         do {
             switch ArchiveCompression(startOf: head.prefix(max(0, count))) {
-            case .gzip, .zstd, nil: return try extract(ArchiveStream(OpenFile(file, location.text)), into: target)
+            case .gzip, .zstd, nil: return try extract(ArchiveStream(OpenFile(file, path: location.text)), into: target)
             case .bzip2: return try extract(file, by: "bzip2", location.text, into: target)
             case .xz: return try extract(file, by: "xz", location.text, into: target)
             }
@@ -58,10 +58,10 @@ struct ArchiveUnpacker {
         defer {
             if !isOver {
                 process.kill()
-                _ = process.wait()
+                process.wait()
             }
         }
-        guard try extract(ArchiveStream(OpenFile(output, shown), .plain), into: target) else { return false }
+        guard try extract(ArchiveStream(OpenFile(output, path: shown), .plain), into: target) else { return false }
         let code = process.wait()
         isOver = true
         guard code == 0 else {
@@ -74,41 +74,13 @@ struct ArchiveUnpacker {
     private func startDecompressor(
         _ name: String, _ file: FileDescriptor
     ) throws -> (process: ChildProcess, output: FileDescriptor) {
-        let candidates = Self.searchPath.map { "\($0)/\(name)" }
-        guard let program = candidates.first(where: { access($0, X_OK) == 0 }) else {
+        guard let program = ChildProcess.findProgram(name, in: Self.searchPath) else {
             throw OperationError.unsupported(
                 "unpacking \(name) archives needs the program \(name); install it on the node")
         }
-        let pipe = try Pipe()
-        _ = fcntl(pipe.reading.number, F_SETFL, 0)
-        let null = open("/dev/null", O_WRONLY | O_CLOEXEC)
-        guard null >= 0 else { throw SystemError("open", "/dev/null", code: errno) }
-        let process = try ChildProcess.start(
-            .init(
-                command: [program, "-d", "-c"], directory: "/", standardInput: file, standardOutput: pipe.writing,
-                standardError: FileDescriptor(null)))
+        let pipe = try Pipe(blocksReads: true)
+        let process = try ChildProcess([program, "-d", "-c"], input: file, output: pipe.writing)
         pipe.closeWriting()
         return (process, pipe.reading)
-    }
-}
-
-/// An open file or pipe, read from where it stands.
-private struct OpenFile: ByteSource {
-    let file: FileDescriptor
-    /// Its path for people.
-    let shown: String
-
-    init(_ file: FileDescriptor, _ shown: String) {
-        self.file = file
-        self.shown = shown
-    }
-
-    func read(into buffer: UnsafeMutableRawBufferPointer) throws -> Int {
-        while true {
-            let count = Glibc.read(file.number, buffer.baseAddress, buffer.count)
-            if count < 0, errno == EINTR { continue }
-            guard count >= 0 else { throw SystemError("read", shown, code: errno) }
-            return count
-        }
     }
 }

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import LLB
@@ -21,10 +20,9 @@ struct FileActions {
             throw OperationError.invalid("mkfile: \"\(action.path)\" is no file name")
         }
         let (parent, name) = try tree.openParent(of: location)
-        let number = openat(
-            parent.number, name, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, mode_t(action.mode & 0o777))
-        guard number >= 0 else { throw SystemError("create", action.path, code: errno) }
-        try FileDescriptor(number).writeAll(action.data, name: action.path)
+        let flags = O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW
+        try parent.open(entry: name, flags, mode: UInt32(action.mode & 0o777), shown: action.path)
+            .writeAll(action.data, name: action.path)
         try RootedTree.setMetadata(
             parent, name, owner: owner ?? Self.root,
             mode: location.exists ? nil : UInt32(truncatingIfNeeded: action.mode) & 0o777,
@@ -36,7 +34,7 @@ struct FileActions {
         let time = Self.time(action.timestamp)
         let location = try tree.resolve(action.path)
         if location.exists {
-            guard tree.status(location).map({ $0.st_mode & S_IFMT == S_IFDIR }) == true else {
+            guard tree.status(location)?.isDirectory == true else {
                 throw SystemError("mkdir", action.path, code: ENOTDIR)
             }
             return
@@ -94,13 +92,13 @@ struct FileActions {
             for required in action.requiredPaths where try source.resolve(required).exists == false {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
-            if action.attemptUnpackDockerCompatibility, status.st_mode & S_IFMT == S_IFREG,
+            if action.attemptUnpackDockerCompatibility, status.isRegularFile,
                 try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, place, into: action.dest)
             {
                 hasUnpacked = true
                 continue
             }
-            let isDirectory = status.st_mode & S_IFMT == S_IFDIR
+            let isDirectory = status.isDirectory
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
             try copier.copy(source, place, to: tree, target, overwritesMetadata: false)
         }
@@ -118,7 +116,7 @@ struct FileActions {
         var path = action.dest.isEmpty ? "/" : action.dest
         let copiesContents = isDirectory && action.dirCopyContents
         let existing = try tree.resolve(path)
-        let isThere = tree.status(existing).map { $0.st_mode & S_IFMT == S_IFDIR } ?? false
+        let isThere = tree.status(existing)?.isDirectory ?? false
         if !action.createDestPath, existing.existing < existing.components.count - 1 {
             throw OperationError.notFound(path: action.dest)
         }
@@ -127,8 +125,7 @@ struct FileActions {
             path += "/" + base
         }
         let location = try tree.resolve(path, followsLast: isDirectory)
-        let directory = copiesContents ? location.components : Array(location.components.dropLast())
-        let parent = RootedTree.Location(components: directory, existing: 0)
+        let parent = copiesContents ? location : location.parent
         // A mode in figures is that of the directories that lead there too.
         let mode = action.modeStr.isEmpty && action.mode >= 0 ? UInt32(action.mode) & 0o777 : 0o755
         made += try tree.makeDirectories(parent.text, mode: mode, owner: owner ?? Self.root)

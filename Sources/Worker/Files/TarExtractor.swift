@@ -1,5 +1,4 @@
 internal import Archive
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Transfer
@@ -14,23 +13,14 @@ struct TarExtractor {
     let owner: FileActions.Owner?
     let quota: WriteQuota
 
-    private var directoryTimes: [(location: RootedTree.Location, time: timespec)] = []
-
-    init(tree: RootedTree, owner: FileActions.Owner?, quota: WriteQuota) {
-        self.tree = tree
-        self.owner = owner
-        self.quota = quota
-    }
+    var directoryTimes: [(location: RootedTree.Location, time: timespec)] = []
 
     /// Makes all members; `ArchiveError` says why an archive is refused.
     mutating func extract(_ stream: ArchiveStream) throws {
         var reader = TarReader(stream)
         while let entry = try reader.next() { try make(entry, &reader) }
         // Last: making entries changes their directories' times.
-        for (location, time) in directoryTimes.reversed() {
-            let (parent, name) = try tree.openParent(of: location)
-            try RootedTree.setMetadata(parent, name, owner: nil, mode: nil, time: time, shown: location.text)
-        }
+        for (location, time) in directoryTimes.reversed() { try tree.setTimes(of: [location], to: time) }
     }
 
     private mutating func make(_ entry: TarEntry, _ reader: inout TarReader) throws {
@@ -38,10 +28,9 @@ struct TarExtractor {
         let location = try locate(entry.name, shown)
         guard !location.components.isEmpty else { return }
         try quota.charge(DiskUsageMeter.entryBytes, for: shown)
-        let parentPath = RootedTree.Location(components: Array(location.components.dropLast()), existing: 0)
-        try tree.makeDirectories(parentPath.text, mode: 0o755, owner: owner ?? (0, 0))
+        try tree.makeDirectories(location.parent.text, mode: 0o755, owner: owner ?? (0, 0))
         let (parent, name) = try tree.openParent(of: location)
-        if let existing = tree.status(location), entry.kind != .directory || existing.st_mode & S_IFMT != S_IFDIR {
+        if let existing = tree.status(location), entry.kind != .directory || !existing.isDirectory {
             try FileTree.remove(name, in: parent, shown: shown)
         }
         switch entry.kind {
@@ -50,7 +39,7 @@ struct TarExtractor {
             // Owner, mode and time are the file's.
             return try makeHardLink(entry, parent, name, shown)
         case .symlink:
-            guard symlinkat(Self.raw(entry.linkName), parent.number, name) == 0 else {
+            guard symlinkat(entry.linkName.cString, parent.number, name) == 0 else {
                 throw Self.failed("symlink", shown)
             }
         case .characterDevice: try makeNode(parent, name, S_IFCHR, entry, shown)
@@ -84,18 +73,16 @@ struct TarExtractor {
     private func makeFile(
         _ parent: FileDescriptor, _ name: [CChar], _ entry: TarEntry, _ reader: inout TarReader, _ shown: String
     ) throws {
-        let number = openat(parent.number, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0o600)
-        guard number >= 0 else { throw Self.failed("create", shown) }
-        let file = FileDescriptor(number)
+        let file = try parent.open(entry: name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600, shown: shown)
         var end: Int64 = 0
         try reader.content(of: entry) { piece, offset in
-            if offset > end, lseek(number, off_t(offset), SEEK_SET) < 0 { throw Self.failed("seek", shown) }
+            if offset > end, lseek(file.number, off_t(offset), SEEK_SET) < 0 { throw Self.failed("seek", shown) }
             try quota.charge(Int64(piece.count), for: shown)
             try file.writeAll(piece, name: shown)
             end = offset + Int64(piece.count)
         }
         // A sparse file may end in a hole.
-        guard end == entry.size || ftruncate(number, off_t(entry.size)) == 0 else {
+        guard end == entry.size || ftruncate(file.number, off_t(entry.size)) == 0 else {
             throw Self.failed("truncate", shown)
         }
     }
@@ -111,7 +98,7 @@ struct TarExtractor {
     private func makeNode(
         _ parent: FileDescriptor, _ name: [CChar], _ type: mode_t, _ entry: TarEntry, _ shown: String
     ) throws {
-        let device = dev_t(linux_make_device(entry.major, entry.minor))
+        let device = DeviceNumber(major: entry.major, minor: entry.minor).encoded
         guard mknodat(parent.number, name, type | 0o600, device) == 0 else { throw Self.failed("mknod", shown) }
     }
 
@@ -129,8 +116,6 @@ struct TarExtractor {
         return try tree.resolve(
             Array(components.joined(separator: [UInt8(ascii: "/")])), followsLast: false, shown: shown)
     }
-
-    private static func raw(_ bytes: [UInt8]) -> [CChar] { bytes.map { CChar(bitPattern: $0) } + [0] }
 
     private static func failed(_ call: String, _ shown: String) -> SystemError {
         SystemError(call, shown, code: errno)

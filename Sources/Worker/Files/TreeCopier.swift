@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Dispatch
 internal import Files
 internal import Glibc
@@ -108,18 +107,18 @@ struct TreeCopier {
     ) throws {
         guard let status = source.status else { throw OperationError.notFound(path: source.shown) }
         // Deletion marks of a layer are no content.
-        if status.st_mode & S_IFMT == S_IFCHR, status.st_rdev == 0 { return }
+        if status.fileType == S_IFCHR, status.st_rdev == 0 { return }
         let entry = Entry(source: source, target: target, status: status)
-        guard status.st_mode & S_IFMT != S_IFDIR else {
+        guard !status.isDirectory else {
             return try copyDirectory(entry, relative, overwritesMetadata, isFree: isFree, depth)
         }
         if !relative.isEmpty, !isWanted(relative) { return }
         if !isFree { try clear(target, isDirectory: false) }
-        if status.st_mode & S_IFMT == S_IFREG {
+        if status.isRegularFile {
             copies.append(.init(source: source.path, target: target.path, size: Int64(status.st_size)))
         }
         if try linked(status, target) { return }
-        switch status.st_mode & S_IFMT {
+        switch status.fileType {
         case S_IFREG: waiting.append(entry)
         case S_IFLNK: try copyLink(source, target)
         case S_IFSOCK: return
@@ -128,7 +127,7 @@ struct TreeCopier {
                 throw SystemError("mknod", target.shown, code: errno)
             }
         }
-        if status.st_mode & S_IFMT != S_IFREG { try copyMetadata(entry) }
+        if status.fileType != S_IFREG { try copyMetadata(entry) }
         if status.st_nlink > 1 {
             links[Inode(device: status.st_dev, number: status.st_ino)] = (try path(of: target.directory), target.name)
         }
@@ -151,16 +150,13 @@ struct TreeCopier {
             throw OperationError.unsupported("\(source.shown): more than \(Self.depthMax) levels deep")
         }
         if !relative.isEmpty, options.filter?.entersDirectory(relative) == false { return }
-        let number = openat(source.directory.number, source.name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC)
-        guard number >= 0 else { throw SystemError("open", source.shown, code: errno) }
-        let inside = FileDescriptor(number)
+        let flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW
+        let inside = try source.directory.open(entry: source.name, flags, shown: source.shown)
         let isNew = try isFree || clear(target, isDirectory: true)
         if isNew, mkdirat(target.directory.number, target.name, 0o700) != 0 {
             throw SystemError("mkdir", target.shown, code: errno)
         }
-        let made = openat(target.directory.number, target.name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC)
-        guard made >= 0 else { throw SystemError("open", target.shown, code: errno) }
-        let result = FileDescriptor(made)
+        let result = try target.directory.open(entry: target.name, flags, shown: target.shown)
         for name in try DirectoryListing.names(in: inside, shown: source.shown) {
             let text = String(decoding: name, as: UTF8.self)
             try copyEntry(
@@ -192,7 +188,7 @@ struct TreeCopier {
     @discardableResult
     private func clear(_ target: Place, isDirectory: Bool) throws -> Bool {
         guard let existing = target.status else { return true }
-        let isThere = existing.st_mode & S_IFMT == S_IFDIR
+        let isThere = existing.isDirectory
         if isDirectory, isThere { return false }
         if isDirectory != isThere, !options.replacesExisting {
             // A link or file is simply replaced by a file; types that differ in being a directory are not.
@@ -216,11 +212,8 @@ struct TreeCopier {
     }
 
     private func copyLink(_ source: Place, _ target: Place) throws(SystemError) {
-        var buffer = [CChar](repeating: 0, count: Int(PATH_MAX) + 1)
-        guard readlinkat(source.directory.number, source.name, &buffer, Int(PATH_MAX)) >= 0 else {
-            throw SystemError("readlink", source.shown, code: errno)
-        }
-        guard symlinkat(buffer, target.directory.number, target.name) == 0 else {
+        let destination = try source.directory.readLink(source.name, shown: source.shown)
+        guard symlinkat(destination.cString, target.directory.number, target.name) == 0 else {
             throw SystemError("symlink", target.shown, code: errno)
         }
     }
@@ -265,7 +258,7 @@ struct TreeCopier {
         try quota?.charge(Int64(file.status.st_blocks) * 512, for: file.target.shown)
         let (source, target) = try FileCopy.make(of: file.source, file.status, at: file.target)
         writes?.add(Int64(file.status.st_blocks) * 512)
-        guard linux_has_attributes(source.number) == 0 else { return try copyMetadata(file) }
+        guard ExtendedAttributes.exist(on: source) != true else { return try copyMetadata(file) }
         // As `RootedTree.setMetadata`, without looking the name up three more times.
         let owner = options.owner ?? (file.status.st_uid, file.status.st_gid)
         let mode = options.mode.apply(to: file.status.st_mode, isDirectory: false)
@@ -281,8 +274,8 @@ struct TreeCopier {
 
     private func copyMetadata(_ entry: Entry) throws(SystemError) {
         let (source, target, status) = (entry.source, entry.target, entry.status)
-        let isLink = status.st_mode & S_IFMT == S_IFLNK
-        let mode = options.mode.apply(to: status.st_mode, isDirectory: status.st_mode & S_IFMT == S_IFDIR)
+        let isLink = status.fileType == S_IFLNK
+        let mode = options.mode.apply(to: status.st_mode, isDirectory: status.isDirectory)
         try RootedTree.setMetadata(
             target.directory, target.name, owner: options.owner ?? (status.st_uid, status.st_gid),
             mode: isLink ? nil : mode,

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Interfaces
@@ -49,7 +48,7 @@ struct DiskUsageMeter: Sendable {
         var now = timespec()
         clock_gettime(CLOCK_REALTIME_COARSE, &now)
         started = (now.tv_sec, now.tv_nsec)
-        freeBytes = Self.space(at: root)?.free ?? 0
+        freeBytes = FileSystem.space(at: root)?.free ?? 0
     }
 
     /// The time until `exceededLimit` should be called again.
@@ -98,7 +97,7 @@ struct DiskUsageMeter: Sendable {
     }
 
     private mutating func updateEstimate() {
-        guard let free = Self.space(at: root)?.free else { return }
+        guard let free = FileSystem.space(at: root)?.free else { return }
         estimate += max(0, freeBytes - free)
         freeBytes = free
     }
@@ -132,23 +131,21 @@ struct DiskUsageMeter: Sendable {
 
     /// Files on the node's disk that have no name and that one of the processes holds open.
     private func deletedFiles(of processes: Set<pid_t>) -> [stat] {
-        let total = Self.space(at: root)?.total
+        let total = FileSystem.space(at: root)?.total
         return processes.flatMap { pid in
             (DirectoryListing.names("/proc/\(pid)/fd") ?? []).compactMap { number -> stat? in
                 let path = "/proc/\(pid)/fd/\(number)"
-                var status = stat()
-                guard stat(path, &status) == 0, status.st_mode & S_IFMT == S_IFREG, status.st_nlink == 0 else {
-                    return nil
-                }
+                guard let status = stat.of(path, followingLinks: true), status.isRegularFile, status.st_nlink == 0
+                else { return nil }
                 // An overlay has a device number of its own, but reports the size of its upper file system.
-                return Self.space(at: path)?.total == total ? status : nil
+                return FileSystem.space(at: path)?.total == total ? status : nil
             }
         }
     }
 
     /// What a process and its finished children have written, by system calls or through mappings (proc_pid_io(5)).
     private static func bytesWritten(by pid: pid_t) -> Int64? {
-        ControlGroups.contentOf("/proc/\(pid)/io")?.split(separator: "\n")
+        FileDescriptor.text(at: "/proc/\(pid)/io")?.split(separator: "\n")
             .filter { $0.hasPrefix("wchar:") || $0.hasPrefix("write_bytes:") }
             .compactMap { $0.split(separator: " ").last.flatMap { Int64($0) } }.max()
     }
@@ -160,11 +157,10 @@ struct DiskUsageMeter: Sendable {
         while let (parent, name, depth) = pending.popLast() {
             guard let directory = try? parent.open(beneath: name, O_RDONLY | O_DIRECTORY, shown: path) else { continue }
             for bytes in (try? DirectoryListing.names(rewinding: directory, shown: path)) ?? [] {
-                let entry = bytes.map { CChar(bitPattern: $0) } + [0]
-                var status = stat()
-                guard fstatat(directory.number, entry, &status, AT_SYMLINK_NOFOLLOW) == 0 else { continue }
+                let entry = bytes.cString
+                guard let status = directory.status(of: entry) else { continue }
                 visit(directory, entry, status)
-                if status.st_mode & S_IFMT == S_IFDIR, depth < depthMax {
+                if status.isDirectory, depth < depthMax {
                     pending.append((directory, entry, depth + 1))
                 }
             }
@@ -172,10 +168,4 @@ struct DiskUsageMeter: Sendable {
     }
 
     private static func bytes(of status: stat) -> Int64 { max(entryBytes, Int64(status.st_blocks) * 512) }
-
-    private static func space(at path: String) -> (free: Int64, total: UInt64)? {
-        var status = statvfs()
-        guard statvfs(path, &status) == 0 else { return nil }
-        return (Int64(clamping: UInt64(status.f_bavail) * UInt64(status.f_frsize)), UInt64(status.f_blocks))
-    }
 }

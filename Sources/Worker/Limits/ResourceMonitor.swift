@@ -1,3 +1,4 @@
+internal import Files
 internal import Interfaces
 
 /// Checks a running container against the node's limits.
@@ -39,7 +40,7 @@ final class ResourceMonitor {
         self.subject = subject
         gauge = MemoryGauge(
             subject.groups, isUnified: ControlGroups.isUnified, isNested: subject.isNested,
-            limitBytes: subject.ownMemoryBytes, content: ControlGroups.contentOf)
+            limitBytes: subject.ownMemoryBytes, content: FileDescriptor.text(at:))
         memoryDue = start + Self.memoryPeriod
         diskDue = start + (subject.disk?.interval ?? Self.memoryPeriod)
     }
@@ -96,7 +97,7 @@ final class ResourceMonitor {
 
     /// The pids limit, if the kernel has refused the container a process.
     private var exhaustedPids: Int64? {
-        let events = ControlGroups.contentOf(subject.groups.file("pids.events", of: "pids"))
+        let events = FileDescriptor.text(at: subject.groups.file("pids.events", of: "pids"))
         return events.map { !$0.hasPrefix("max 0\n") } == true ? subject.cgroups.limits.pids : nil
     }
 }

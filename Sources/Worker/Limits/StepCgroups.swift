@@ -14,7 +14,7 @@ final class StepCgroups: Sendable {
         parent = ControlGroups(path: configuration.controlGroupParent)
         warn = configuration.warn
         limits = CgroupLimits(
-            configuration.limits, parent: parent, isUnified: ControlGroups.isUnified, content: ControlGroups.contentOf)
+            configuration.limits, parent: parent, isUnified: ControlGroups.isUnified, content: FileDescriptor.text(at:))
     }
 
     /// Sets the limits of a step whose cgroup exists and whose process has not started; `remove` must follow.

@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import Isolation
 
 /// Finds out whether this machine's firewall lets steps through: Docker's and ufw's forward nothing unasked.
 ///
@@ -30,8 +31,7 @@ struct FirewallProbe {
         let sender = try router.run { try NetworkSocket.open(address, Self.port, SOCK_DGRAM, .connect) }
         for _ in 0..<Self.attemptsMax {
             _ = send(sender.number, [0], 1, 0)
-            var request = pollfd(fd: receiver.number, events: Int16(POLLIN), revents: 0)
-            if poll(&request, 1, Self.patienceMilliseconds) > 0 { return true }
+            if receiver.isReadable(withinMilliseconds: Self.patienceMilliseconds) { return true }
         }
         return false
     }

@@ -1,3 +1,4 @@
+internal import Files
 internal import Glibc
 
 /// Lets the packets of steps through the forwarding policy of Docker, ufw and firewalld.
@@ -84,7 +85,7 @@ struct MachineFirewall: Sendable {
 
     /// The forwarding chains of iptables-legacy, if it is in use; listing a table would create it.
     private func legacyChains() -> [(program: String, rules: [[String]])] {
-        Self.legacyPrograms.filter { Self.words(MachineNetwork.read("/proc/net/" + $0.1)).contains(["filter"]) }
+        Self.legacyPrograms.filter { Self.words(FileDescriptor.text(at: "/proc/net/" + $0.1)).contains(["filter"]) }
             .map { name, _ in
                 let program = NetworkTool.find(name + "-legacy") == nil ? name : name + "-legacy"
                 return (program, Self.words(run(program, ["-w", "5", "-S", "FORWARD"])))

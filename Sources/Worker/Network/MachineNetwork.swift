@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import OCI
 
 /// What the node's own network is like, and the settings of it that steps need.
 package struct MachineNetwork {
@@ -10,7 +11,6 @@ package struct MachineNetwork {
 
     private static let routesFile = "/proc/net/route"
     private static let settings = "/proc/sys/net/"
-    private static let textBytesMax = 16 << 20
     /// Ethernet's, where no interface says another.
     private static let mtuDefault = 1500
 
@@ -34,14 +34,14 @@ package struct MachineNetwork {
         }
     }
 
-    static func current() -> MachineNetwork { MachineNetwork(routes: read(routesFile) ?? "") }
+    static func current() -> MachineNetwork { MachineNetwork(routes: FileDescriptor.text(at: routesFile) ?? "") }
 
     /// The addresses that stand for all machines of a network, this one included.
     var broadcastAddresses: Set<String> { Set(routed.filter { $0.count > 2 }.map { $0[$0.count - 1] }) }
 
     /// Largest packet on the way out, so that steps send none that would have to be cut.
     var mtu: Int {
-        let text = defaultInterface.flatMap { Self.read("/sys/class/net/\($0)/mtu") } ?? ""
+        let text = defaultInterface.flatMap { FileDescriptor.text(at: "/sys/class/net/\($0)/mtu") } ?? ""
         return Int(text.filter(\.isNumber)) ?? Self.mtuDefault
     }
 
@@ -81,14 +81,54 @@ package struct MachineNetwork {
         return changed + ["net.ipv6.conf.all.forwarding=1"]
     }
 
-    private static func isOn(_ name: String) -> Bool { read(settings + name)?.first == "1" }
+    private static func isOn(_ name: String) -> Bool { FileDescriptor.text(at: settings + name)?.first == "1" }
 
     private static func write(_ value: String, _ name: String) throws(SystemError) {
         try FileDescriptor.open(settings + name, O_WRONLY).writeAll(Array(value.utf8), name: settings + name)
     }
 
-    static func read(_ path: String) -> String? {
-        guard let file = try? FileDescriptor.open(path, O_RDONLY) else { return nil }
-        return (try? file.readAll(bytesMax: textBytesMax, name: path)).map { String(decoding: $0, as: UTF8.self) }
+    /// Names this network until the machine starts again: nodes that say the same have all their addresses in common.
+    package static let mark: String = {
+        let network = stat.of("/proc/self/ns/net", followingLinks: true).map { "\($0.st_ino)" } ?? ""
+        let boot = FileDescriptor.text(at: "/proc/sys/kernel/random/boot_id") ?? ""
+        return String(Digest.of(Array("\(boot)\0\(network)".utf8)).hex.prefix(8))
+    }()
+
+    /// All that lead to this machine, but those that every machine has for itself.
+    static func addresses() -> Set<String> { Set(interfaceAddresses().map(\.address)) }
+
+    /// Those at which other machines may find this one, the oldest interfaces first: cards come before the networks of
+    /// containers.
+    ///
+    /// Link-local ones and those between the node and its steps lead nowhere from there.
+    package static func addressesForOthers() -> [String] {
+        interfaceAddresses().filter { entry in
+            !RouterScripts.isOwn(interface: entry.interface)
+                && !["169.254.", "fe80:"].contains { entry.address.hasPrefix($0) }
+        }.sorted { if_nametoindex($0.interface) < if_nametoindex($1.interface) }.map(\.address)
+    }
+
+    private static func interfaceAddresses() -> [(interface: String, address: String)] {
+        var first: UnsafeMutablePointer<ifaddrs>?
+        guard getifaddrs(&first) == 0 else { return [] }
+        defer { freeifaddrs(first) }
+        var found: [(interface: String, address: String)] = []
+        var next = first
+        while let entry = next?.pointee {
+            next = entry.ifa_next
+            guard let address = entry.ifa_addr else { continue }
+            let family = Int32(address.pointee.sa_family)
+            guard family == AF_INET || family == AF_INET6 else { continue }
+            let length = family == AF_INET ? MemoryLayout<sockaddr_in>.size : MemoryLayout<sockaddr_in6>.size
+            var name = [CChar](repeating: 0, count: Int(NI_MAXHOST))
+            guard getnameinfo(address, socklen_t(length), &name, socklen_t(name.count), nil, 0, NI_NUMERICHOST) == 0
+            else { continue }
+            let text = String(decoding: name.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
+            // The loopback interface may have others, such as one that routers lead to several machines.
+            if text == "::1" || text.hasPrefix("127.") { continue }
+            // Link-local ones have their interface's name behind them.
+            found.append((String(cString: entry.ifa_name), String(text.prefix { $0 != "%" })))
+        }
+        return found
     }
 }

@@ -1,6 +1,8 @@
 internal import Files
 internal import Glibc
+internal import Isolation
 internal import Processes
+internal import Sockets
 internal import Tasks
 
 /// Passes questions for names on to a resolver that only the node reaches, such as systemd-resolved at 127.0.0.53.
@@ -36,12 +38,12 @@ final class NameRelay: Sendable {
     /// The questions under way; lives on the relay's thread.
     private struct Exchange {
         /// Who asks: by a datagram from an address, or by a connection.
-        private enum Asker {
+        enum Asker {
             case address(sockaddr_in)
             case connection(FileDescriptor)
         }
 
-        private struct Question {
+        struct Question {
             var asker: Asker
             var server: FileDescriptor
             var end: ContinuousClock.Instant
@@ -56,14 +58,8 @@ final class NameRelay: Sendable {
         let server: String
         let datagrams: FileDescriptor
         let connections: FileDescriptor
-        private var questions: [Question] = []
-        private var buffer = [UInt8](repeating: 0, count: messageBytesMax)
-
-        init(server: String, datagrams: FileDescriptor, connections: FileDescriptor) {
-            self.server = server
-            self.datagrams = datagrams
-            self.connections = connections
-        }
+        var questions: [Question] = []
+        var buffer = [UInt8](repeating: 0, count: messageBytesMax)
 
         mutating func run(until signal: CancellationSignal) {
             while true {
@@ -124,10 +120,8 @@ final class NameRelay: Sendable {
         }
 
         private mutating func takeConnection(_ now: ContinuousClock.Instant) {
-            let number = accept(connections.number, nil, nil)
-            guard number >= 0 else { return }
+            guard let number = try? acceptSocket(on: connections.number) else { return }
             let asker = FileDescriptor(number)
-            _ = fcntl(number, F_SETFD, FD_CLOEXEC)
             _ = fcntl(number, F_SETFL, O_NONBLOCK)
             guard let server = try? NetworkSocket.open(server, port, SOCK_STREAM, .connect) else { return }
             questions.append(Question(asker: .connection(asker), server: server, end: now + Self.patience))

@@ -21,9 +21,7 @@ struct NetworkTool: Sendable {
         self.directory = directory
     }
 
-    static func find(_ name: String) -> String? {
-        directories.map { "\($0)/\(name)" }.first { access($0, X_OK) == 0 }
-    }
+    static func find(_ name: String) -> String? { ChildProcess.findProgram(name, in: directories) }
 
     /// Carries out the lines in the calling thread's network and gives what the program prints.
     ///
@@ -38,13 +36,11 @@ struct NetworkTool: Sendable {
         unlink(file)
         try script.writeAll(Array(lines.map { $0 + "\n" }.joined().utf8), name: file)
         lseek(number, 0, SEEK_SET)
-        let output = try Pipe()
-        let process = try ChildProcess.start(
-            .init(
-                command: [path] + options, environment: ["LC_ALL=C"], directory: directory,
-                standardInput: script, standardOutput: output.writing, standardError: output.writing))
+        let output = try Pipe(blocksReads: true)
+        let process = try ChildProcess(
+            [path] + options, environment: ["LC_ALL=C"], directory: directory, input: script, output: output.writing,
+            errors: output.writing)
         output.closeWriting()
-        _ = fcntl(output.reading.number, F_SETFL, 0)
         guard let bytes = try output.reading.readAll(bytesMax: Self.outputBytesMax, name: path) else {
             throw OperationError.tooLarge(path, bytesMax: Self.outputBytesMax)
         }

@@ -1,3 +1,4 @@
+internal import Files
 internal import Glibc
 internal import OCI
 
@@ -9,7 +10,7 @@ package struct ResolverFile {
 
     package init(_ text: String) { self.text = text }
 
-    static var ofTheMachine: ResolverFile { ResolverFile(MachineNetwork.read(path) ?? "") }
+    static var ofTheMachine: ResolverFile { ResolverFile(FileDescriptor.text(at: path) ?? "") }
 
     package var nameServers: [String] { text.lines.compactMap(Self.nameServer) }
 

@@ -1,4 +1,6 @@
+internal import Files
 internal import Glibc
+internal import Isolation
 internal import LLB
 internal import Synchronization
 internal import Tasks
@@ -305,13 +307,13 @@ extension NetworkNamespace {
     /// What talked leaves something behind: a port that is taken for another minute (TIME_WAIT), answers under way.
     var isUnused: Bool {
         let counters = try? run {
-            ["snmp", "snmp6"].map { MachineNetwork.read("/proc/thread-self/net/\($0)") ?? "" }.joined(separator: "\n")
+            ["snmp", "snmp6"].map { FileDescriptor.text(at: "/proc/thread-self/net/\($0)") ?? "" }.joined(separator: "\n")
         }
         return counters.map(Self.isSilent) ?? false
     }
 
     /// Whether counters of the kernel (`/proc/net/snmp`, then `snmp6`) say that nothing was sent.
-    package static func isSilent(_ counters: String) -> Bool {
+    static func isSilent(_ counters: String) -> Bool {
         let lines = counters.split(separator: "\n").map { $0.split(whereSeparator: \.isWhitespace) }
         let sent = ["Tcp:": ["ActiveOpens", "PassiveOpens"], "Udp:": ["OutDatagrams"], "Icmp:": ["OutMsgs"]]
         var checked = 0

@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Files
 internal import Glibc
+internal import Isolation
 internal import OCI
 internal import Synchronization
 internal import Tasks
@@ -26,7 +27,7 @@ final class StepRouter: Sendable {
     private let uplink: UserUplink?
     private let closed: Mutex<(ports: ClosedPorts, localAddresses: Set<String>)>
     private let relays = Mutex<[String: NameRelay]>([:])
-    private let steps = Mutex(0)
+    private let steps = Atomic(0)
 
     /// Connects a new router to the node's network; `directory` takes scripts for a moment.
     init(_ settings: StepNetworkSettings, closed ports: ClosedPorts, root: String, directory: String) throws {
@@ -152,10 +153,7 @@ final class StepRouter: Sendable {
     }
 
     private func connectNextStep() throws -> NetworkNamespace {
-        let number = steps.withLock { count in
-            count += 1
-            return count
-        }
+        let number = steps.add(1, ordering: .relaxed).newValue
         let step = try NetworkNamespace.make()
         let (ip, scripts, path) = (ip, scripts, router.path)
         try step.run { _ = try ip.run(scripts.stepLinks(number, router: path)) }

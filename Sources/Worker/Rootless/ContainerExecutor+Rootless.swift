@@ -16,7 +16,7 @@ extension ContainerExecutor {
     /// The remedy for a rootless node in a container that masks paths of `/proc`; empty for other nodes.
     var maskedProcRemedy: String {
         guard Self.isRootless, !configuration.sharesPIDNamespace,
-            FileDescriptor.text(at: "/proc/self/mountinfo")?.split(separator: " ").contains("/proc/sys") == true
+            (try? MountTable.entries())?.contains(where: { $0.mountPoint == "/proc/sys" }) == true
         else { return "" }
         return "; the container masks paths of /proc: unmask them, or start the node with --no-process-sandbox"
     }

@@ -30,9 +30,8 @@ enum DelegatedGroup {
 
     /// Whether a process is in the node's user namespace, as its guard is.
     private static func isOurs(_ pid: Substring) -> Bool {
-        var (own, other) = (stat(), stat())
-        return stat("/proc/self/ns/user", &own) == 0 && stat("/proc/\(pid)/ns/user", &other) == 0
-            && own.st_ino == other.st_ino
+        guard let own = stat.of("/proc/self/ns/user", followingLinks: true) else { return false }
+        return own.st_ino == stat.of("/proc/\(pid)/ns/user", followingLinks: true)?.st_ino
     }
 
     /// Makes the group of a step; the place has none where the node has none, or the step asks for another parent.

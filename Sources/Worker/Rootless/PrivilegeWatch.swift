@@ -1,37 +1,32 @@
-internal import CLinux
 internal import CSeccomp
 internal import Files
 internal import Glibc
+internal import Isolation
 
 /// Notices when a step of a rootless node tries what only a node with root can do: device files, and ids beyond its own.
 ///
 /// The call would fail here, and a step that goes on after that, as `cp -a` and many scripts do, would make other files
 /// under the same cache key. So a seccomp filter stops the call, and the node gives the step up.
 struct PrivilegeWatch: Sendable {
-    /// Readable when a call was stopped.
-    let listener: FileDescriptor
+    let listener: SeccompListener
     private let namespace: UserNamespace
 
     /// Watches the calling thread, for good, and all processes that it starts.
     init(in namespace: UserNamespace) throws(OperationError) {
-        let program = Self.program(idCount: UInt32(namespace.idCount))
-        let number = linux_watch_calls(program, program.count)
-        guard number >= 0 else {
+        do { listener = try SeccompListener(installing: Self.program(idCount: UInt32(namespace.idCount))) } catch {
             throw .needsRoot(
-                "a rootless node cannot watch the system calls of steps (\(SystemError("seccomp", code: -number))); "
+                "a rootless node cannot watch the system calls of steps (\(error)); "
                     + "its container must not intercept system calls")
         }
-        listener = FileDescriptor(number)
         self.namespace = namespace
     }
 
     /// Takes a stopped call, and says why the step cannot run here; nil if the call fails on every node.
     func obstacle() -> String? {
-        var call = linux_stopped_call()
-        guard linux_next_call(listener.number, &call) == 0 else { return nil }
+        guard let call = listener.next() else { return nil }
         let status = (FileDescriptor.text(at: "/proc/\(call.pid)/status") ?? "").split(separator: "\n")
         if status.contains("CapEff:\t0000000000000000") {
-            linux_fail_call(listener.number, call.id, EPERM)
+            listener.fail(call, with: EPERM)
             return nil
         }
         let name = Self.calls.first { $0.architecture == call.architecture && $0.number == call.number }?.name ?? ""

@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import Isolation
 internal import Processes
 internal import Synchronization
 
@@ -60,7 +61,7 @@ final class UserUplink: Sendable {
     func connect() throws {
         try running.withLock { running in
             if let process = running, !process.hasEnded { return }
-            _ = running?.wait()
+            running?.wait()
             running = nil
             running = try start()
         }
@@ -69,7 +70,7 @@ final class UserUplink: Sendable {
     func stop() {
         running.withLock { running in
             running?.kill()
-            _ = running?.wait()
+            running?.wait()
             running = nil
         }
     }
@@ -78,10 +79,8 @@ final class UserUplink: Sendable {
     private func start() throws -> ChildProcess {
         guard let program = Self.program else { throw OperationError.needsRoot(Self.obstacle() ?? "no uplink") }
         let log = try FileDescriptor.open(ip.directory + "/uplink.log", O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let process = try ChildProcess.start(
-            .init(
-                command: [program] + options(isPasta: program.hasSuffix("/pasta")), directory: "/",
-                standardInput: router.descriptor, standardOutput: log, standardError: log))
+        let command = [program] + options(isPasta: program.hasSuffix("/pasta"))
+        let process = try ChildProcess(command, input: router.descriptor, output: log, errors: log)
         do {
             let (lines, ip) = (links, ip)
             let isUp = try router.run {
@@ -97,7 +96,7 @@ final class UserUplink: Sendable {
             throw OperationError.needsRoot("\(program) made no interface: \(said.joined(separator: "; "))")
         } catch {
             process.kill()
-            _ = process.wait()
+            process.wait()
             throw error
         }
     }

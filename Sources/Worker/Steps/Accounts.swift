@@ -59,9 +59,8 @@ extension RootedTree {
             guard error.code == ENOENT || error.code == ENOTDIR else { throw error }
             return nil
         }
-        var status = stat()
         // A device of the image would be one of this machine.
-        guard fstat(file.number, &status) == 0, status.st_mode & S_IFMT == S_IFREG else {
+        guard file.status?.isRegularFile == true else {
             throw OperationError.invalid("\(path) is not a regular file")
         }
         guard let content = try file.readAll(bytesMax: bytesMax, name: path) else {

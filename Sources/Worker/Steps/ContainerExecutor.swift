@@ -1,8 +1,9 @@
 package import ClusterModel
 internal import Files
 internal import Glibc
-package import LLB
 package import Interfaces
+internal import Isolation
+package import LLB
 internal import Processes
 package import Snapshots
 internal import Synchronization
@@ -22,7 +23,7 @@ package final class ContainerExecutor: Sendable {
     let caches: CacheMounts
     let networks: StepNetworks
     let cgroups: StepCgroups
-    private let steps = Mutex(0)
+    private let steps = Atomic(0)
     private let sealed = SealedRuntime()
 
     /// Cleans up what a crash left of earlier steps.
@@ -95,8 +96,7 @@ package final class ContainerExecutor: Sendable {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
-        let request = try await gather(
-            op.withAbsoluteMounts, resources: resources, inputs: inputs, context: context, share: share)
+        let request = try await gather(op, resources: resources, inputs: inputs, context: context, share: share)
         defer { releaseCaches(of: request) }
         let cancellation = try CancellationSignal()
         let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
@@ -154,11 +154,7 @@ package final class ContainerExecutor: Sendable {
         _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
         share: StepShare = StepShare()
     ) async throws -> Request {
-        var op = written
-        // Relative destinations are below the working directory.
-        for index in op.mounts.indices where !op.mounts[index].dest.isEmpty && !op.mounts[index].dest.hasPrefix("/") {
-            op.mounts[index].dest = "/" + op.meta.cwd + "/" + op.mounts[index].dest
-        }
+        let op = written.withAbsoluteMounts
         guard let root = op.mounts.first(where: { StepMounts.components($0.dest).isEmpty && $0.mountType == .bind })
         else { throw OperationError.invalid("an exec op needs a mount with destination /") }
         // SSH sockets without a destination have a default one, and stay where they are.
@@ -297,13 +293,7 @@ package final class ContainerExecutor: Sendable {
         return StepCgroup.make(groups, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
     }
 
-    func nextID() -> String {
-        "step-"
-            + String(
-                steps.withLock { count in
-                    count += 1; return count
-                })
-    }
+    func nextID() -> String { "step-\(steps.add(1, ordering: .relaxed).newValue)" }
 
     /// Mounts all that a container sees, and gives its root file system.
     func arrange(_ request: Request, _ mounts: StepMounts, bundle: String) throws -> RootedTree {
@@ -357,13 +347,9 @@ package final class ContainerExecutor: Sendable {
     private static let fullDiskBytes: Int64 = 16 << 20
 
     private func failure(_ arguments: [String], _ code: Int32) -> OperationError {
-        var status = statvfs()
-        if statvfs(configuration.root, &status) == 0 {
-            let free = Int64(status.f_bavail) * Int64(status.f_frsize)
-            if free < Self.fullDiskBytes {
-                return .diskFull(arguments: arguments, code: code, path: configuration.root, bytesFree: free)
-            }
+        guard let free = FileSystem.space(at: configuration.root)?.free, free < Self.fullDiskBytes else {
+            return .exit(arguments: arguments, code: code)
         }
-        return .exit(arguments: arguments, code: code)
+        return .diskFull(arguments: arguments, code: code, path: configuration.root, bytesFree: free)
     }
 }

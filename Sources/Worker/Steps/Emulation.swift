@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import LLB
@@ -38,10 +37,8 @@ package enum Emulation {
     private static let privateMount: FileDescriptor? = {
         // PROC_USER_INIT_INO of the kernel.
         let initialNamespace: ino_t = 0xEFFF_FFFD
-        var status = stat()
-        guard stat("/proc/self/ns/user", &status) == 0, status.st_ino == initialNamespace else { return nil }
-        let root = linux_open_binfmt_misc()
-        return root < 0 ? nil : FileDescriptor(root)
+        guard stat.of("/proc/self/ns/user", followingLinks: true)?.st_ino == initialNamespace else { return nil }
+        return try? MountTable.openBinfmtMisc()
     }()
 
     /// The architectures for which an emulator is registered now, sorted by name.

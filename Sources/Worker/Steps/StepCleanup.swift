@@ -13,13 +13,7 @@ struct StepCleanup {
     var isNested = false
     /// Set once the step counts against the node's limits.
     var cgroups: StepCgroups?
-    private var isDone: BlockingThread.Pending<Void>?
-
-    init(runDirectory: RunDirectory, bundle: String, groups: ControlGroups) {
-        self.runDirectory = runDirectory
-        self.bundle = bundle
-        self.groups = groups
-    }
+    var isDone: BlockingThread.Pending<Void>?
 
     mutating func begin() {
         let (runDirectory, bundle, groups, place, network) = (runDirectory, bundle, groups, place, network)

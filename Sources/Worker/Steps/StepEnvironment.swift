@@ -8,13 +8,9 @@ enum StepEnvironment {
     static func variables(_ meta: Pb_Meta, secrets: [(name: String, value: String)], user: StepUser) -> [String] {
         var variables = proxies(meta.proxyEnv) + meta.env
         variables += secrets.map { "\($0.name)=\($0.value)" }
-        if !has("PATH", in: variables) { variables.append(defaultPath) }
-        if !has("HOME", in: variables) { variables.append("HOME=\(user.home)") }
+        if !variables.defines("PATH") { variables.append(defaultPath) }
+        if !variables.defines("HOME") { variables.append("HOME=\(user.home)") }
         return variables
-    }
-
-    private static func has(_ name: String, in variables: [String]) -> Bool {
-        variables.contains { $0.hasPrefix(name + "=") }
     }
 
     /// Each proxy in upper and lower case, as programs disagree on which they read.
@@ -25,4 +21,9 @@ enum StepEnvironment {
         ]
         return pairs.filter { !$0.1.isEmpty }.flatMap { ["\($0.0.uppercased())=\($0.1)", "\($0.0)=\($0.1)"] }
     }
+}
+
+extension [String] {
+    /// Whether this list of `NAME=VALUE` entries contains the variable.
+    func defines(_ name: String) -> Bool { contains { $0.hasPrefix(name + "=") } }
 }

@@ -112,9 +112,9 @@ package struct DockerConfig: Sendable, Hashable {
             throw .helperFailed(helper, reason: "its name is not that of a program in PATH")
         }
         let program = "docker-credential-\(helper)"
-        let output: ChildProcess.Output
+        let output: CredentialHelper.Output
         do {
-            output = try await ChildProcess.run(program, ["get"], input: Array(server.utf8))
+            output = try await CredentialHelper.run(program, ["get"], input: Array(server.utf8))
         } catch {
             throw .helperFailed(program, reason: "\(error)")
         }

@@ -1,5 +1,6 @@
-internal import CLinux
+internal import Files
 internal import Glibc
+internal import Sockets
 internal import Synchronization
 
 /// A socket whose reader and writer wait without a thread.
@@ -86,12 +87,12 @@ package final class Socket: ByteChannel {
         while true {
             // Clients that wait at a shared socket are for the next process.
             if isShared, state.withLock({ $0.reading.isClosed }) { return nil }
-            let accepted = linux_accept(descriptor)
-            if accepted >= 0 { return accepted }
-            if state.withLock({ $0.reading.isClosed }) { return nil }
-            // The client has gone already.
-            if accepted == -ECONNABORTED { continue }
-            try await retry(\.reading, after: "accept", -accepted)
+            do { return try acceptSocket(on: descriptor) } catch {
+                if state.withLock({ $0.reading.isClosed }) { return nil }
+                // The client has already disconnected.
+                if error.code == ECONNABORTED { continue }
+                try await retry(\.reading, after: "accept", error.code)
+            }
         }
     }
 

@@ -1,5 +1,4 @@
 internal import Archive
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Interfaces
@@ -95,8 +94,8 @@ struct TreeArchive: Sendable {
         case S_IFIFO: header.kind = .fifo
         case S_IFCHR, S_IFBLK:
             header.kind = status.st_mode & S_IFMT == S_IFCHR ? .characterDevice : .blockDevice
-            header.major = linux_device_major(UInt64(status.st_rdev))
-            header.minor = linux_device_minor(UInt64(status.st_rdev))
+            header.major = DeviceNumber(status.st_rdev).major
+            header.minor = DeviceNumber(status.st_rdev).minor
         default: return nil
         }
         return header

@@ -14,13 +14,12 @@ struct KeptContext {
 
     /// The layer that the directory was last imported as, or copied from; it survives a restart.
     var baseline: Digest? {
-        let value = try? ExtendedAttributes.value(
-            of: Array(Self.attribute.utf8CString), at: Array(path.utf8CString), shown: path)
+        let value = try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)
         return value.flatMap { Digest(bytes: $0) }
     }
 
     func setBaseline(_ layer: Digest) throws {
-        try ExtendedAttributes.set(Self.attribute, to: layer.bytes, at: Array(path.utf8CString), shown: path)
+        try ExtendedAttributes.setIfSupported(Self.attribute, to: layer.bytes, at: path, shown: path)
     }
 
     /// Deletes all files and the baseline, so that the client sends everything.

@@ -77,7 +77,7 @@ final class LayerFileReader {
     func verifyHole(_ range: Range<Int64>, of file: FileDescriptor, _ path: [UInt8]) throws(SnapshotError) {
         var position = range.lowerBound
         while position < range.upperBound {
-            let data = try FileContent.nextData(of: file.number, from: position, size: range.upperBound, path)
+            let data = try FileContent.nextData(of: file, from: position, size: range.upperBound, path)
             for start in stride(from: data.lowerBound, to: data.upperBound, by: buffer.count) {
                 let bytes = try fill(Int(min(Int64(buffer.count), data.upperBound - start)), at: start, of: file, path)
                 // All bytes are zero if the first is and each equals its successor.

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import OCI
@@ -146,10 +145,10 @@ struct LayerMaterializer: ~Copyable {
         case .symlink(let target):
             code = make(in: directory, name) { name in withCPath(target) { symlinkat($0, directory.number, name) } }
         case .characterDevice(let major, let minor):
-            let device = dev_t(linux_make_device(major, minor))
+            let device = DeviceNumber(major: major, minor: minor).encoded
             code = make(in: directory, name) { mknodat(directory.number, $0, S_IFCHR | 0o600, device) }
         case .blockDevice(let major, let minor):
-            let device = dev_t(linux_make_device(major, minor))
+            let device = DeviceNumber(major: major, minor: minor).encoded
             code = make(in: directory, name) { mknodat(directory.number, $0, S_IFBLK | 0o600, device) }
         case .fifo: code = make(in: directory, name) { mknodat(directory.number, $0, S_IFIFO | 0o600, 0) }
         case .whiteout: code = make(in: directory, name) { mknodat(directory.number, $0, S_IFCHR, 0) }
@@ -177,7 +176,7 @@ struct LayerMaterializer: ~Copyable {
         }
         guard fchmod(file.number, mode_t(entry.mode)) == 0 else { throw .last("fchmod", entry.displayPath) }
         for attribute in entry.attributes {
-            try ExtendedAttributes.set(attribute, on: file, entry.displayPath)
+            try LayerAttributes.set(attribute, on: file, entry.displayPath)
         }
         let time = timespec(tv_sec: Int(entry.modified.seconds), tv_nsec: Int(entry.modified.nanoseconds))
         guard futimens(file.number, [time, time]) == 0 else { throw .last("futimens", entry.displayPath) }
@@ -198,10 +197,10 @@ struct LayerMaterializer: ~Copyable {
             throw .last("fchmodat", shown)
         }
         let procPath = directory.procPath(name)
-        for attribute in entry.attributes { try ExtendedAttributes.set(attribute, at: procPath, shown) }
+        for attribute in entry.attributes { try LayerAttributes.set(attribute, at: procPath, shown) }
         if entry.kind == .directory(isOpaque: true) {
-            let mark = ExtendedAttribute(name: ExtendedAttributes.opaqueName, value: [UInt8(ascii: "y")])
-            try ExtendedAttributes.set(mark, at: procPath, shown)
+            let mark = ExtendedAttribute(name: LayerAttributes.opaqueName, value: [UInt8(ascii: "y")])
+            try LayerAttributes.set(mark, at: procPath, shown)
         }
         try setTimes(of: entry, in: directory, name: name)
     }

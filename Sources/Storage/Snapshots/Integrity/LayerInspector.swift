@@ -134,10 +134,10 @@ package struct LayerInspector: Sendable {
 
     private static func removeSurplusAttributes(of entry: LayerEntry, at path: [UInt8]) throws(SnapshotError) {
         var listed = Set(entry.attributes.map(\.name))
-        if entry.kind == .directory(isOpaque: true) { listed.insert(ExtendedAttributes.opaqueName) }
-        let found = try ExtendedAttributes.read(path, entry.displayPath)
+        if entry.kind == .directory(isOpaque: true) { listed.insert(LayerAttributes.opaqueName) }
+        let found = try LayerAttributes.read(path, entry.displayPath)
         for attribute in found where !listed.contains(attribute.name) {
-            try ExtendedAttributes.remove(attribute.name, at: path, entry.displayPath)
+            try LayerAttributes.remove(attribute.name, at: path, entry.displayPath)
         }
     }
 }

@@ -1,4 +1,3 @@
-internal import CLinux
 package import ClusterModel
 internal import Files
 internal import Glibc
@@ -185,9 +184,9 @@ package struct LayerVerifier: Sendable {
         case .fifo: return type == S_IFIFO
         case .whiteout: return type == S_IFCHR && status.st_rdev == 0
         case .characterDevice(let major, let minor):
-            return type == S_IFCHR && status.st_rdev == dev_t(linux_make_device(major, minor))
+            return type == S_IFCHR && status.st_rdev == DeviceNumber(major: major, minor: minor).encoded
         case .blockDevice(let major, let minor):
-            return type == S_IFBLK && status.st_rdev == dev_t(linux_make_device(major, minor))
+            return type == S_IFBLK && status.st_rdev == DeviceNumber(major: major, minor: minor).encoded
         case .hardlink(let target):
             var other = stat()
             return withCPath(target) { fstatat(root.number, $0, &other, AT_SYMLINK_NOFOLLOW) } == 0
@@ -217,8 +216,8 @@ package struct LayerVerifier: Sendable {
         // The path is only valid while the directory is open.
         defer { withExtendedLifetime(directory) {} }
         let path = directory.procPath(name.isEmpty ? [UInt8(ascii: ".")] : name)
-        let found = try ExtendedAttributes.read(path, entry.displayPath)
-        let isOpaque = found.contains { $0.name == ExtendedAttributes.opaqueName && $0.value == [UInt8(ascii: "y")] }
+        let found = try LayerAttributes.read(path, entry.displayPath)
+        let isOpaque = found.contains { $0.name == LayerAttributes.opaqueName && $0.value == [UInt8(ascii: "y")] }
         guard entry.path.isEmpty || isOpaque == (entry.kind == .directory(isOpaque: true)) else { return false }
         return entry.attributes.allSatisfy { !$0.name.starts(with: "user.".utf8) || found.contains($0) }
     }

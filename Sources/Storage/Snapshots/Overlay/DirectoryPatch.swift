@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Transfer
@@ -109,8 +108,7 @@ struct DirectoryPatch {
     private func status(of path: [UInt8]) throws(SnapshotError) -> stat? {
         let (parent, name) = split(path)
         let directory = try root.directory(beneath: parent)
-        var found = stat()
-        return withCPath(name) { fstatat(directory.number, $0, &found, AT_SYMLINK_NOFOLLOW) } == 0 ? found : nil
+        return directory.status(of: name.cString)
     }
 
     private func ignoringConflicts(_ change: () throws(SnapshotError) -> Void) throws(SnapshotError) {
@@ -129,16 +127,13 @@ extension SnapshotError {
     var isOfConcurrentChange: Bool {
         guard case .system(let call, _, let code) = self else { return false }
         return [ENOENT, ENOTDIR, EISDIR, ELOOP, EEXIST, ENOTEMPTY].contains(code)
-            || (call == "readlinkat" && code == EINVAL)
+            || (call == "readlink" && code == EINVAL)
     }
 }
 
 extension FileDescriptor {
     /// Opens a file for reading; nil if it is no regular file, so that a step cannot have the node open a device.
     func regularFile(beneath path: [UInt8]) throws(SnapshotError) -> FileDescriptor? {
-        let found = try file(beneath: path, linux_o_path)
-        var status = stat()
-        guard fstat(found.number, &status) == 0, status.st_mode & S_IFMT == S_IFREG else { return nil }
-        return try .file(found.procPath, O_RDONLY)
+        try SnapshotError.converting(openRegularFile(beneath: path, shown: display(path)))
     }
 }

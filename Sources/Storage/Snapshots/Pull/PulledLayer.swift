@@ -97,7 +97,7 @@ final class PulledLayer: Sendable {
         guard offset + Int64(bytes.count) <= size else { return false }
         // A whole chunk in a hole has not come: a chunk has no block of zeros at its start.
         if bytes.count >= ChunkedContent.blockBytes {
-            let data = try FileContent.nextData(of: file.number, from: offset, size: size, entry.path)
+            let data = try FileContent.nextData(of: file, from: offset, size: size, entry.path)
             guard data.lowerBound < offset + Int64(bytes.count) else { return false }
         }
         var done = 0

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import ContentStore
 internal import Files
 internal import Glibc
@@ -179,10 +178,8 @@ struct TreeScanner {
 
     /// Whether a regular file surely has no extended attributes; opening it is quicker than a path through `/proc`.
     private static func hasNoAttributes(_ name: [UInt8], in directory: FileDescriptor) -> Bool {
-        let file = withCPath(name) { openat(directory.number, $0, O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC) }
-        guard file >= 0 else { return false }
-        defer { close(file) }
-        return linux_flistxattr(file, nil, 0) == 0
+        let file = try? directory.open(entry: name.cString, O_RDONLY | O_NONBLOCK | O_NOFOLLOW, shown: "")
+        return file.flatMap(ExtendedAttributes.exist) == false
     }
 
     private mutating func entry(
@@ -192,15 +189,14 @@ struct TreeScanner {
         if type == S_IFCHR, status.st_rdev == 0, form != .plain { return .whiteout(path) }
         let (attributes, isOpaque) =
             if let procPath { try attributes(at: procPath, path) } else { ([ExtendedAttribute](), false) }
-        let major = linux_device_major(UInt64(status.st_rdev))
-        let minor = linux_device_minor(UInt64(status.st_rdev))
+        let device = DeviceNumber(status.st_rdev)
         let kind: LayerEntry.Kind
         switch type {
         case S_IFDIR: kind = .directory(isOpaque: isOpaque)
         case S_IFREG: kind = file(at: path, status)
         case S_IFLNK: kind = .symlink(target: try linkTarget(path, directory))
-        case S_IFCHR: kind = .characterDevice(major: major, minor: minor)
-        case S_IFBLK: kind = .blockDevice(major: major, minor: minor)
+        case S_IFCHR: kind = .characterDevice(major: device.major, minor: device.minor)
+        case S_IFBLK: kind = .blockDevice(major: device.major, minor: device.minor)
         case S_IFIFO: kind = .fifo
         default: throw .unsupported(path: display(path), "it is of a type that no layer can hold")
         }
@@ -260,25 +256,14 @@ struct TreeScanner {
     }
 
     private func linkTarget(_ path: [UInt8], _ directory: FileDescriptor) throws(SnapshotError) -> [UInt8] {
-        let name = split(path).name
-        var failed = false
-        let target = [UInt8](unsafeUninitializedCapacity: LayerManifest.pathBytesMax + 1) { buffer, count in
-            let length = buffer.withMemoryRebound(to: CChar.self) { text -> Int in
-                guard let base = text.baseAddress else { return -1 }
-                return withCPath(name) { readlinkat(directory.number, $0, base, text.count) }
-            }
-            failed = length < 0
-            count = max(0, length)
-        }
-        if failed { throw .last("readlinkat", display(path)) }
-        return target
+        try SnapshotError.converting(directory.readLink(split(path).name.cString, shown: display(path)))
     }
 
     /// The attributes that belong to the layer, and whether overlayfs' opaque mark is set.
     private func attributes(
         at procPath: [UInt8], _ path: [UInt8]
     ) throws(SnapshotError) -> (attributes: [ExtendedAttribute], isOpaque: Bool) {
-        let all = try ExtendedAttributes.read(procPath, display(path))
+        let all = try LayerAttributes.read(procPath, display(path))
         guard !all.isEmpty else { return ([], false) }
         var isOpaque = false
         var kept: [ExtendedAttribute] = []
@@ -289,10 +274,10 @@ struct TreeScanner {
             }
             guard form != .exact else { throw .unsupported(path: display(path), "it has an attribute of overlayfs") }
             guard form == .overlayUpper else { continue }
-            if attribute.name == ExtendedAttributes.opaqueName, attribute.value == [UInt8(ascii: "y")] {
+            if attribute.name == LayerAttributes.opaqueName, attribute.value == [UInt8(ascii: "y")] {
                 isOpaque = true
             } else {
-                try ExtendedAttributes.remove(attribute.name, at: procPath, display(path))
+                try LayerAttributes.remove(attribute.name, at: procPath, display(path))
             }
         }
         return (kept.sorted(), isOpaque)

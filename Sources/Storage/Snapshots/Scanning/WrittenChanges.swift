@@ -56,8 +56,8 @@ struct WrittenChanges: ~Copyable {
         for entry in marked {
             let (parent, name) = split(entry.path)
             let directory = try upper.directory(beneath: parent)
-            try ExtendedAttributes.remove(
-                ExtendedAttributes.opaqueName, at: directory.procPath(name), entry.displayPath)
+            try LayerAttributes.remove(
+                LayerAttributes.opaqueName, at: directory.procPath(name), entry.displayPath)
         }
         var touched: Set<[UInt8]> = []
         for entry in entries[count...] {

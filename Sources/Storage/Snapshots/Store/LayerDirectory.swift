@@ -1,4 +1,3 @@
-internal import CLinux
 internal import ContentStore
 internal import Files
 internal import Glibc
@@ -59,10 +58,9 @@ struct LayerDirectory: Sendable, Hashable {
         // Blocks are allocated now, all in one transaction; a failure shows in fsync. Measured on ext4: 3.8 ms a commit.
         for entry in manifest.entries {
             guard case .file = entry.kind else { continue }
-            let written = try content.file(beneath: entry.path, O_RDONLY | O_NONBLOCK)
-            _ = linux_start_writeback(written.number)
+            try content.file(beneath: entry.path, O_RDONLY | O_NONBLOCK).startWriteback()
         }
-        _ = linux_start_writeback(file.number)
+        file.startWriteback()
         for entry in manifest.entries where !entry.path.isEmpty {
             switch entry.kind {
             case .file: try content.file(beneath: entry.path, O_RDONLY | O_NONBLOCK).sync(entry.displayPath, disk)
@@ -86,11 +84,8 @@ struct LayerDirectory: Sendable, Hashable {
         try syncDirectory(path, disk)
     }
 
-    /// The inode of the mark that the layer is not known to be on the disk; nil when there is none.
-    var unsyncedMark: UInt64? {
-        var status = stat()
-        return lstat(markPath, &status) == 0 ? UInt64(status.st_ino) : nil
-    }
+    /// The inode of the file that marks the layer as not synced; nil if there is none.
+    var unsyncedMark: UInt64? { stat.of(markPath).map { UInt64($0.st_ino) } }
 
     /// Takes the mark away that has this inode, and no other: another layer directory may have come to the same name.
     func removeMark(_ inode: UInt64, _ disk: DiskCalls) {
@@ -104,11 +99,7 @@ struct LayerDirectory: Sendable, Hashable {
     }
 
     private static func bootID() -> [UInt8]? {
-        guard let file = try? FileDescriptor.file("/proc/sys/kernel/random/boot_id", O_RDONLY) else { return nil }
-        let bytes = UnsafeMutableRawBufferPointer.allocate(byteCount: 64, alignment: 1)
-        defer { bytes.deallocate() }
-        guard let count = try? file.read(into: bytes, at: 0, "boot_id"), count > 0 else { return nil }
-        return Array(bytes[..<count])
+        FileDescriptor.text(at: "/proc/sys/kernel/random/boot_id").flatMap { $0.isEmpty ? nil : Array($0.utf8) }
     }
 }
 

@@ -2,6 +2,8 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <sys/types.h>
+// Swift's module of the C library lacks this header.
+#include <sys/xattr.h>
 
 // System calls that libc's headers hide behind _GNU_SOURCE or that have no wrapper. All return -1 with errno set on
 // failure, as the calls themselves do.
@@ -37,23 +39,5 @@ ssize_t linux_copy_file_range(int from, off_t *from_offset, int to, off_t *to_of
 /// Shares all extents of `from` with `to` (FICLONE).
 int linux_clone_file(int from, int to);
 
-/// O_PATH | O_NOFOLLOW | O_CLOEXEC.
-extern const int linux_open_path_flags;
 /// O_PATH alone.
 extern const int linux_o_path;
-
-/// UTIME_OMIT: leaves a time as it is.
-extern const long linux_utime_omit;
-
-uint32_t linux_device_major(uint64_t device);
-uint32_t linux_device_minor(uint64_t device);
-uint64_t linux_make_device(uint32_t major, uint32_t minor);
-
-ssize_t linux_lgetxattr(const char *path, const char *name, void *value, size_t size);
-ssize_t linux_llistxattr(const char *path, char *list, size_t size);
-int linux_lsetxattr(const char *path, const char *name, const void *value, size_t size);
-int linux_lremovexattr(const char *path, const char *name);
-ssize_t linux_fgetxattr(int descriptor, const char *name, void *value, size_t size);
-ssize_t linux_flistxattr(int descriptor, char *list, size_t size);
-int linux_fsetxattr(int descriptor, const char *name, const void *value, size_t size);
-int linux_fremovexattr(int descriptor, const char *name);

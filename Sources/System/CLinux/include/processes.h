@@ -8,8 +8,8 @@
 /// What a new process gets. Every field is used as it is; NULL lists are empty.
 struct linux_spawn_request {
     const char *path;
-    char *const *arguments;
-    char *const *environment;
+    const char *const *arguments;
+    const char *const *environment;
     /// Becomes the working directory.
     const char *directory;
     /// Become descriptors 0, 1 and 2; every other descriptor is closed.
@@ -29,9 +29,6 @@ pid_t linux_spawn(const struct linux_spawn_request *request, int *pidfd);
 /// A file in memory with these bytes that can be executed and never be changed (memfd_create(2)); a descriptor or -errno.
 int linux_sealed_program(const char *name, const void *bytes, size_t count);
 
-/// Whether an open file has extended attributes: 1 or 0.
-int linux_has_attributes(int file);
-
 /// A rule of what processes of a control group may do with device nodes.
 struct linux_device_rule {
     /// BPF_DEVCG_DEV_ and BPF_DEVCG_ACC_ bits of linux/bpf.h.
@@ -46,7 +43,7 @@ int linux_device_program(const struct linux_device_rule *rules, size_t count);
 /// Binds the processes of a v2 control group to such a program, which many groups may share; 0 or -errno.
 int linux_restrict_devices(int group, int program);
 
-/// Reaps the process behind a pidfd that has become readable: exit code, or 128 + signal, or -errno.
+/// Waits for the process of a pidfd and reaps it: exit code, or 128 + signal, or -errno.
 int linux_reap(int pidfd);
 
 /// Sends a signal to the process behind a pidfd; 0 or -errno.

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 
@@ -16,25 +15,20 @@ package struct CacheMountDirectory: Sendable, Hashable {
     /// The key of its mount, as in `CacheMountUse`.
     package var key: String { String(name.prefix { $0 != "-" }) }
 
-    /// Whether it exists, as a directory.
-    package var isThere: Bool {
-        var status = stat()
-        return lstat(path, &status) == 0 && status.st_mode & S_IFMT == S_IFDIR
-    }
+    /// Whether the directory exists.
+    package var isThere: Bool { stat.of(path)?.isDirectory == true }
 
     /// The last note that was written; empty when there is none.
     package var note: [UInt8] {
-        [UInt8](unsafeUninitializedCapacity: Self.noteBytesMax) { buffer, count in
-            count = max(0, linux_lgetxattr(path, Self.attribute, buffer.baseAddress, Self.noteBytesMax))
-        }
+        let note = (try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)) ?? []
+        return note.count <= Self.noteBytesMax ? note : []
     }
 
     /// Writes a note of up to 2,048 bytes; if the disk refuses, the directory has no note rather than an old one.
     package func write(note: [UInt8]) {
-        guard note.withUnsafeBytes({ linux_lsetxattr(path, Self.attribute, $0.baseAddress, $0.count) }) != 0 else {
-            return
+        do { try ExtendedAttributes.set(Self.attribute, to: note, at: path, shown: path) } catch {
+            try? ExtendedAttributes.remove(Self.attribute, at: path, shown: path)
         }
-        _ = linux_lremovexattr(path, Self.attribute)
     }
 
     /// Lets `change` modify the directory, with an empty staging directory on the same file system.

@@ -155,8 +155,7 @@ final class CacheMounts: Sendable {
             return filling
         }
         try filling.lock.withLock { _ in
-            var status = stat()
-            if lstat(lease.path, &status) == 0 { return }
+            if stat.of(lease.path) != nil { return }
             let unfinished = "\(root)/\(Self.unfinishedPrefix)\(lease.key)-\(lease.index)"
             FileTree.remove(unfinished)
             guard mkdir(unfinished, 0o755) == 0 else {

@@ -15,7 +15,7 @@ struct ControlGroups: Sendable {
     ///
     /// It is hidden from them then.
     static let isHybridWithControllers: Bool = {
-        guard let text = contentOf("\(root)/unified/cgroup.controllers") else { return false }
+        guard let text = FileDescriptor.text(at: "\(root)/unified/cgroup.controllers") else { return false }
         return text.contains { !$0.isWhitespace }
     }()
 
@@ -56,11 +56,7 @@ struct ControlGroups: Sendable {
     func killAll() -> Int {
         var pids: Set<pid_t> = []
         for directory in directories {
-            let kill = Glibc.open("\(directory)/cgroup.kill", O_WRONLY | O_CLOEXEC)
-            if kill >= 0 {
-                _ = write(kill, "1", 1)
-                close(kill)
-            }
+            _ = StepCgroup.write(["1"], to: "\(directory)/cgroup.kill")
             Self.collect(directory, depth: 0, into: &pids)
         }
         for pid in pids { Glibc.kill(pid, SIGKILL) }
@@ -104,7 +100,7 @@ struct ControlGroups: Sendable {
     }
 
     private static func collect(_ directory: String, depth: Int, into pids: inout Set<pid_t>) {
-        let text = contentOf("\(directory)/cgroup.procs") ?? ""
+        let text = FileDescriptor.text(at: "\(directory)/cgroup.procs") ?? ""
         pids.formUnion(text.split(separator: "\n").compactMap { pid_t($0) })
         guard depth < depthMax else { return }
         for entry in entries(of: directory) where isDirectory("\(directory)/\(entry)") {
@@ -121,15 +117,42 @@ struct ControlGroups: Sendable {
         rmdir(directory)
     }
 
-    private static func isDirectory(_ path: String) -> Bool {
-        var status = stat()
-        return lstat(path, &status) == 0 && status.st_mode & S_IFMT == S_IFDIR
-    }
-
-    static func contentOf(_ path: String) -> String? {
-        guard let file = try? FileDescriptor.open(path, O_RDONLY) else { return nil }
-        return (try? file.readAll(bytesMax: 4 << 20, name: path)).map { String(decoding: $0, as: UTF8.self) }
-    }
+    private static func isDirectory(_ path: String) -> Bool { stat.of(path)?.isDirectory == true }
 
     private static func entries(of path: String) -> [String] { DirectoryListing.names(path) ?? [] }
+
+    /// The group below a step's own in which a runtime that makes groups itself runs the step.
+    static let innerName = "container"
+    /// Version 1 has these shares by default and at most, version 2 these weights.
+    private static let shares = (usual: 1_024, most: 262_144)
+    private static let weights = (usual: 100, most: 10_000)
+
+    var inner: ControlGroups { ControlGroups(path: path + "/" + Self.innerName) }
+
+    /// Gives a group of version 2 the memory, cpu and pids controllers: each group above has to hand them down.
+    ///
+    /// `write` puts a text into a file, and says whether the kernel took it.
+    func enableControllers(_ write: (_ text: String, _ file: String) -> Bool) {
+        for ancestor in ancestors {
+            let file = Self.root + ancestor.path + "/cgroup.subtree_control"
+            // A group with processes refuses memory. It would take `cpu`, and the groups below it no process after that
+            // (cgroup-v2.rst, "Threads").
+            guard write("+memory", file) else { return }
+            _ = write("+cpu", file)
+            _ = write("+pids", file)
+        }
+    }
+
+    /// Lets the group have the processor time of `weight` usual ones, or the `shares` that its build asks for if not 0.
+    func weigh(_ weight: Int, shares asked: UInt64, isUnified: Bool, _ write: (_ text: String, _ file: String) -> Bool)
+    {
+        guard weight > 1 || asked > 0 else { return }
+        let shares = min(asked > 0 ? max(2, Int(clamping: asked)) : weight * Self.shares.usual, Self.shares.most)
+        guard isUnified else {
+            _ = write("\(shares)", "\(Self.root)/cpu\(path)/cpu.shares")
+            return
+        }
+        let scaled = min(max(1, shares * Self.weights.usual / Self.shares.usual), Self.weights.most)
+        _ = write("\(scaled)", "\(Self.root)\(path)/cpu.weight")
+    }
 }

@@ -1,7 +1,6 @@
-internal import CLinux
 internal import Files
 internal import Glibc
-internal import Synchronization
+internal import Isolation
 
 /// The control groups in which a step's runtime starts, made before it.
 ///
@@ -29,29 +28,9 @@ struct StepCgroup {
         if ["/memory.events", "/cpu.weight", "/pids.max"].contains(where: { access(path + $0, F_OK) != 0 }) {
             groups.enableControllers { write([$0], to: $1) }
         }
-        let number = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
-        guard number >= 0 else { return nil }
-        let group = FileDescriptor(number)
-        if let rules, !restrict(group, rules) { return nil }
+        guard let group = try? FileDescriptor.open(path, O_RDONLY | O_DIRECTORY) else { return nil }
+        if let rules, (try? DeviceRule.enforce(rules, in: group)) == nil { return nil }
         return StepCgroup(group: group)
-    }
-
-    /// Lets the processes of a v2 group do with device nodes only what `rules` allow.
-    static func restrict(_ group: FileDescriptor, _ rules: [DeviceRule]) -> Bool {
-        guard let program = program(of: rules) else { return false }
-        return withExtendedLifetime(program) { linux_restrict_devices(group.number, program.number) == 0 }
-    }
-
-    /// The kernel checks and compiles a program that is loaded, and all steps have the same rules.
-    private static let lastProgram = Mutex<(rules: [DeviceRule], program: FileDescriptor)?>(nil)
-
-    private static func program(of rules: [DeviceRule]) -> FileDescriptor? {
-        lastProgram.withLock { last in
-            if let last, last.rules == rules { return last.program }
-            let number = linux_device_program(rules.map(\.raw), rules.count)
-            last = number < 0 ? nil : (rules, FileDescriptor(number))
-            return last?.program
-        }
     }
 
     private static func split(_ groups: ControlGroups, _ rules: [DeviceRule]?) -> StepCgroup? {
@@ -89,20 +68,18 @@ struct StepCgroup {
     /// Gives a new group the value of the one above.
     private static func inherit(_ file: String, _ directory: String) -> Bool {
         // Nil above the hierarchy's root.
-        guard let own = ControlGroups.contentOf("\(directory)/\(file)") else { return false }
+        guard let own = FileDescriptor.text(at: "\(directory)/\(file)") else { return false }
         if own.contains(where: { !$0.isWhitespace }) { return true }
         // Another step may have made the group above a moment ago, and not given it its value yet.
         guard inherit(file, "\(directory)/.."),
-            let value = ControlGroups.contentOf("\(directory)/../\(file)")
+            let value = FileDescriptor.text(at: "\(directory)/../\(file)")
         else { return false }
         return write([value], to: "\(directory)/\(file)")
     }
 
     /// Writes each text at once, as these files want it.
     static func write(_ texts: [String], to path: String) -> Bool {
-        let number = open(path, O_WRONLY | O_CLOEXEC)
-        guard number >= 0 else { return false }
-        let file = FileDescriptor(number)
+        guard let file = try? FileDescriptor.open(path, O_WRONLY) else { return false }
         return texts.allSatisfy { (try? file.writeAll(Array($0.utf8), name: path)) != nil }
     }
 }

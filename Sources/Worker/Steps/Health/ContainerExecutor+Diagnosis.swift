@@ -73,8 +73,8 @@ extension ContainerExecutor {
         let query: [UInt8] = [0x70, 0x62, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 9] + Array("localhost".utf8) + [0, 0, 1, 0, 1]
         return withExtendedLifetime(socket) {
             (0..<queriesMax).contains { _ in
-                var (request, byte) = (pollfd(fd: socket.number, events: Int16(POLLIN), revents: 0), UInt8(0))
-                return send(socket.number, query, query.count, 0) > 0 && poll(&request, 1, 1_000) > 0
+                var byte: UInt8 = 0
+                return send(socket.number, query, query.count, 0) > 0 && socket.isReadable(withinMilliseconds: 1_000)
                     && recv(socket.number, &byte, 1, 0) > 0
             }
         }

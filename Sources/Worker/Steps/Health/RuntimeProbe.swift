@@ -1,10 +1,9 @@
-internal import CLinux
 package import ClusterModel
 internal import Files
 internal import Glibc
+internal import Interfaces
 internal import LLB
 package import OCI
-internal import Interfaces
 package import Snapshots
 internal import Synchronization
 internal import Tasks

@@ -1,4 +1,3 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 
@@ -35,24 +34,18 @@ struct MountStubs {
     private mutating func make(
         _ location: RootedTree.Location, isDirectory: Bool, in tree: RootedTree, isRemovable: Bool
     ) throws(SystemError) {
-        guard let name = location.components.last else { return }
-        let parent = RootedTree.Location(components: location.components.dropLast(), existing: 0)
-        let directory = try tree.open(parent, O_RDONLY | O_DIRECTORY)
+        let (directory, text) = try tree.openParent(of: location)
         let before = Self.modified(directory)
-        let text = name.map { CChar(bitPattern: $0) } + [0]
         if isDirectory {
             guard mkdirat(directory.number, text, 0o755) == 0 else {
                 throw SystemError("mkdir", location.text, code: errno)
             }
             // The node's umask must not show in a result; an inherited set-gid bit stays.
-            var status = stat()
-            if fstatat(directory.number, text, &status, AT_SYMLINK_NOFOLLOW) == 0, status.st_mode & 0o755 != 0o755 {
+            if let status = directory.status(of: text), status.st_mode & 0o755 != 0o755 {
                 fchmodat(directory.number, text, status.st_mode & 0o7777 | 0o755, 0)
             }
         } else {
-            let number = openat(directory.number, text, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0o644)
-            guard number >= 0 else { throw SystemError("create", location.text, code: errno) }
-            close(number)
+            _ = try directory.open(entry: text, O_WRONLY | O_CREAT | O_EXCL, mode: 0o644, shown: location.text)
         }
         stubs.append(
             Stub(
@@ -63,27 +56,19 @@ struct MountStubs {
     /// Removes what is still an empty file or directory, the last made first.
     func remove() {
         for stub in stubs.reversed() where stub.isRemovable {
-            guard let name = stub.location.components.last, let status = stub.tree.status(stub.location) else {
-                continue
-            }
-            let parent = RootedTree.Location(components: stub.location.components.dropLast(), existing: 0)
-            guard let directory = try? stub.tree.open(parent, O_RDONLY | O_DIRECTORY) else { continue }
-            let isDirectory = status.st_mode & S_IFMT == S_IFDIR
-            guard isDirectory || (status.st_mode & S_IFMT == S_IFREG && status.st_size == 0) else { continue }
+            guard let status = stub.tree.status(stub.location),
+                let (directory, text) = try? stub.tree.openParent(of: stub.location)
+            else { continue }
+            let isDirectory = status.isDirectory
+            guard isDirectory || (status.isRegularFile && status.st_size == 0) else { continue }
             let now = Self.modified(directory)
-            let text = name.map { CChar(bitPattern: $0) } + [0]
             // A directory with entries stays: rmdir refuses it.
             guard unlinkat(directory.number, text, isDirectory ? Int32(AT_REMOVEDIR) : 0) == 0 else { continue }
             let isUntouched = now.tv_sec == stub.parentAfter.tv_sec && now.tv_nsec == stub.parentAfter.tv_nsec
             let restored = isUntouched ? stub.parentBefore : now
-            let times = [timespec(tv_sec: 0, tv_nsec: linux_utime_omit), restored]
-            _ = times.withUnsafeBufferPointer { futimens(directory.number, $0.baseAddress) }
+            futimens(directory.number, [.omit, restored])
         }
     }
 
-    private static func modified(_ directory: FileDescriptor) -> timespec {
-        var status = stat()
-        fstat(directory.number, &status)
-        return status.st_mtim
-    }
+    private static func modified(_ directory: FileDescriptor) -> timespec { directory.status?.st_mtim ?? timespec() }
 }

@@ -61,9 +61,7 @@ final class StepMounts {
             case .bind: try addBind(mount, hasNested: nested)
             case .cache:
                 guard let lease = caches[position] else { preconditionFailure("no lease for cache mount \(position)") }
-                append(
-                    bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), at: mount.dest,
-                    content: lease.path)
+                append(bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: lease.path)
             case .tmpfs: addTmpfs(mount)
             case .secret: try addSecret(mount, position, secrets)
             case .ssh: try addSocket(mount, position)
@@ -75,8 +73,7 @@ final class StepMounts {
 
     /// A file that the node provides, such as `/etc/hosts`; never part of the result.
     func addFile(_ path: String, at destination: String) {
-        mounts.append(bind(path, at: destination, ["ro"]))
-        contents.append(Content(destination: Self.components(destination), tree: nil))
+        append(bind(path, at: destination, ["ro"]))
     }
 
     /// A file or directory of this machine that belongs to a device; never part of the result.
@@ -86,7 +83,7 @@ final class StepMounts {
         append(
             .init(
                 destination: mount.destination, type: isBind ? "bind" : mount.type, source: mount.source,
-                options: hasBind ? mount.options : ["rbind"] + mount.options), at: mount.destination, content: nil)
+                options: hasBind ? mount.options : ["rbind"] + mount.options))
     }
 
     /// Makes the missing mount points.
@@ -96,8 +93,7 @@ final class StepMounts {
         let system = ["/proc", "/dev", "/sys"]
         for path in system { try makeStub(path, isDirectory: true, removesParents) }
         for mount in mounts {
-            var status = stat()
-            let isFile = mount.type == "bind" && stat(mount.source, &status) == 0 && status.st_mode & S_IFMT != S_IFDIR
+            let isFile = mount.type == "bind" && stat.of(mount.source, followingLinks: true)?.isDirectory == false
             try makeStub(mount.destination, isDirectory: !isFile, removesParents)
         }
     }
@@ -125,12 +121,16 @@ final class StepMounts {
         try stubs.add(owner.path, isDirectory: isDirectory, in: owner.tree, removesParents: removesParents)
     }
 
-    /// Commits what the step wrote: a result for each output index.
-    func commit() throws -> [LayerChain?] {
+    /// Removes the mount stubs and closes all directories, which would keep their mounts busy.
+    private func removeStubs() {
         stubs.remove()
-        // Open directories keep a mount busy.
         stubs = MountStubs()
         contents = []
+    }
+
+    /// Commits what the step wrote: a result for each output index.
+    func commit() throws -> [LayerChain?] {
+        removeStubs()
         var results: [LayerChain?] = []
         for (index, output) in outputs {
             while results.count <= index { results.append(nil) }
@@ -147,9 +147,7 @@ final class StepMounts {
 
     /// Commits what a failed step wrote: a tree for each mount, nil for those that have none, or could not be kept.
     func leftBehind(by mounts: [Pb_Mount]) -> [LayerChain?] {
-        stubs.remove()
-        stubs = MountStubs()
-        contents = []
+        removeStubs()
         return mounts.map { mount in
             let place = Self.components(mount.dest)
             switch shown[place] {
@@ -168,9 +166,7 @@ final class StepMounts {
 
     /// Throws away what was not committed and lets go of the inputs.
     func release() {
-        stubs.remove()
-        stubs = MountStubs()
-        contents = []
+        removeStubs()
         for work in works { snapshots.discard(work) }
         for view in views { view.release() }
         works = []
@@ -201,15 +197,14 @@ final class StepMounts {
             source = try prepare(mount).path
         }
         source = try Self.locate(mount.selector, in: source, wantsDirectory: false)
-        append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), at: mount.dest, content: source)
+        append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: source)
     }
 
     private func addTmpfs(_ mount: Pb_Mount) {
         let size = mount.tmpfsOpt.size
         let options = ["nosuid"] + (mount.readonly ? ["ro"] : []) + (size > 0 ? ["size=\(size)"] : [])
         append(
-            .init(destination: mount.dest, type: "tmpfs", source: "tmpfs", options: options), at: mount.dest,
-            content: nil)
+            .init(destination: mount.dest, type: "tmpfs", source: "tmpfs", options: options))
     }
 
     private func addSecret(_ mount: Pb_Mount, _ position: Int, _ secrets: Secrets) throws {
@@ -221,7 +216,7 @@ final class StepMounts {
             throw SystemError("chown", path, code: errno)
         }
         // A secret may be a program: whether it runs is for its mode to say.
-        append(bind(path, at: mount.dest, ["ro", "nosuid", "nodev"]), at: mount.dest, content: nil)
+        append(bind(path, at: mount.dest, ["ro", "nosuid", "nodev"]))
     }
 
     private func addSocket(_ mount: Pb_Mount, _ position: Int) throws {
@@ -231,13 +226,13 @@ final class StepMounts {
             agentID: option.agentID)
         let destination = mount.dest.isEmpty ? "/run/buildkit/ssh_agent.\(sockets.count)" : mount.dest
         sockets.append(socket)
-        append(bind(socket.path, at: destination, ["rw", "nosuid", "nodev", "noexec"]), at: destination, content: nil)
+        append(bind(socket.path, at: destination, ["rw", "nosuid", "nodev", "noexec"]))
     }
 
-    private func append(_ mount: ContainerSpecification.Mount, at destination: String, content: String?) {
+    private func append(_ mount: ContainerSpecification.Mount, content: String? = nil) {
         mounts.append(mount)
         contents.append(
-            Content(destination: Self.components(destination), tree: content.flatMap { try? RootedTree($0) }))
+            Content(destination: Self.components(mount.destination), tree: content.flatMap { try? RootedTree($0) }))
     }
 
     private func bind(_ source: String, at destination: String, _ options: [String]) -> ContainerSpecification.Mount {

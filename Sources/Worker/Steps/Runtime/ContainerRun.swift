@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import Isolation
 internal import Processes
 
 /// One run of a container by the OCI runtime, from start to its complete end.
@@ -35,7 +36,7 @@ struct ContainerRun {
     /// Attempts after which the runtime itself is killed.
     private static let killAttemptsMax = 300
     private static let runtimeLogBytesMax = 1 << 20
-    private static let environment = ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
+    private static let environment = [StepEnvironment.defaultPath]
 
     func run(
         log: inout StepLog, monitor: ResourceMonitor, cancellation: CancellationSignal, sockets: [SSHSocket],
@@ -65,17 +66,16 @@ struct ContainerRun {
 
     private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegeWatch?) {
         guard let namespace = UserNamespace.current else { return (try start(output: output, errors: errors), nil) }
-        return try LastThread.run {
+        return try DisposableThread.run {
             let watch = try PrivilegeWatch(in: namespace)
             return (try start(output: output, errors: errors), watch)
         }
     }
 
     private func start(output: Pipe, errors: Pipe) throws(SystemError) -> ChildProcess {
-        let null = try FileDescriptor.open("/dev/null", O_RDONLY)
         let command = ["run", "--bundle", bundle] + (sharesPIDNamespace ? ["--pid-file", pidPath] : [])
         let process = try launch(
-            command + [id], log: logPath, input: null, output: output.writing, errors: errors.writing)
+            command + [id], log: logPath, input: nil, output: output.writing, errors: errors.writing)
         output.closeWriting()
         errors.closeWriting()
         return process
@@ -83,15 +83,13 @@ struct ContainerRun {
 
     /// Starts the runtime with a command of its own, in the groups of the step.
     func launch(
-        _ command: [String], log: String, input: FileDescriptor, output: FileDescriptor, errors: FileDescriptor
+        _ command: [String], log: String, input: FileDescriptor?, output: FileDescriptor, errors: FileDescriptor
     ) throws(SystemError) -> ChildProcess {
         let options = place == nil ? [] : ["--cgroup-manager", "disabled"]
-        var request = ChildProcess.Request(
-            command: [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
-            environment: Self.environment, directory: bundle, standardInput: input, standardOutput: output,
-            standardError: errors, detachedMounts: hiddenMounts, taskFiles: place?.taskFiles, group: place?.group)
-        request.executable = sealedRuntime
-        return try ChildProcess.start(request)
+        return try ChildProcess(
+            [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
+            environment: Self.environment, directory: bundle, input: input, output: output, errors: errors,
+            detachedMounts: hiddenMounts, taskFiles: place?.taskFiles, cgroup: place?.group, executable: sealedRuntime)
     }
 
     private var logPath: String { "\(bundle)/runtime.log" }
@@ -111,7 +109,7 @@ struct ContainerRun {
         requests.append(pollfd(fd: process.pidfd.number, events: readable, revents: 0))
         requests.append(pollfd(fd: cancellation.descriptor, events: readable, revents: 0))
         requests += sockets.map { pollfd(fd: $0.listener.number, events: readable, revents: 0) }
-        requests.append(pollfd(fd: watch?.listener.number ?? -1, events: readable, revents: 0))
+        requests.append(pollfd(fd: watch?.listener.descriptor.number ?? -1, events: readable, revents: 0))
         let watchIndex = requests.count - 1
         var obstacle: String?
         let processIndex = streams.count
@@ -148,14 +146,9 @@ struct ContainerRun {
         }
         // The container's processes are dead; what they wrote is still in the pipes.
         for index in streams.indices where requests[index].fd >= 0 {
-            while hasBytes(streams[index]), forward(streams[index], index + 1, &piece, &log) {}
+            while streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) {}
         }
         return (process.wait(), obstacle)
-    }
-
-    private func hasBytes(_ stream: FileDescriptor) -> Bool {
-        var request = pollfd(fd: stream.number, events: Int16(POLLIN), revents: 0)
-        return poll(&request, 1, 0) > 0
     }
 
     /// Passes one piece on; false at the end of the stream.
@@ -179,13 +172,10 @@ struct ContainerRun {
     func cleanUp() {
         groups.destroy(rounds: Self.killAttemptsMax)
         guard access("\(stateDirectory)/\(id)", F_OK) == 0 else { return }
-        guard let sink = try? FileDescriptor.open("/dev/null", O_RDWR) else { return }
-        let deletion = try? ChildProcess.start(
-            .init(
-                command: [runtime.path, "--root", stateDirectory, "delete", "--force", id],
-                environment: Self.environment, directory: bundle, standardInput: sink, standardOutput: sink,
-                standardError: sink, detachedMounts: hiddenMounts))
-        _ = deletion?.wait()
+        let deletion = try? ChildProcess(
+            [runtime.path, "--root", stateDirectory, "delete", "--force", id], environment: Self.environment,
+            directory: bundle, detachedMounts: hiddenMounts)
+        deletion?.wait()
         groups.destroy(rounds: Self.killAttemptsMax)
     }
 }

@@ -1,4 +1,5 @@
 internal import Glibc
+internal import Processes
 
 /// The OCI runtime program that runs containers.
 struct ContainerRuntime {
@@ -21,8 +22,7 @@ struct ContainerRuntime {
         }
         let directories = (getenv("PATH").map { String(cString: $0) } ?? Self.defaultSearchPath).split(separator: ":")
         let names = configured.map { [$0] } ?? Self.names
-        let candidates = names.flatMap { name in directories.map { "\($0)/\(name)" } }
-        guard let found = candidates.first(where: { access($0, X_OK) == 0 }) else {
+        guard let found = names.lazy.compactMap({ ChildProcess.findProgram($0, in: directories) }).first else {
             throw .runtimeMissing(searched: names.map { "\($0) in PATH" })
         }
         path = found

@@ -1,4 +1,5 @@
 internal import Files
+internal import Isolation
 internal import LLB
 
 /// What a container is: the source of the runtime's `config.json` (OCI runtime spec 1.0.2).

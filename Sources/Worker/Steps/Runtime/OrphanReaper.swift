@@ -33,15 +33,12 @@ final class OrphanReaper: Sendable {
     /// Starts the process unless it is there; on a machine without a shell containers live until the node's next start.
     func watch(_ runDirectory: String) {
         pipe.withLock { kept in
-            guard kept == nil, let pipe = try? Pipe(), fcntl(pipe.reading.number, F_SETFL, 0) == 0,
-                let sink = try? FileDescriptor.open("/dev/null", O_WRONLY),
-                let shell = try? ChildProcess.start(
-                    .init(
-                        command: ["/bin/sh", "-c", Self.script, "step-warden"],
-                        environment: ["STEPS=" + runDirectory, "ROOT=" + ControlGroups.root], directory: "/",
-                        standardInput: pipe.reading, standardOutput: sink, standardError: sink))
+            guard kept == nil, let pipe = try? Pipe(blocksReads: true),
+                let shell = try? ChildProcess(
+                    ["/bin/sh", "-c", Self.script, "step-warden"],
+                    environment: ["STEPS=" + runDirectory, "ROOT=" + ControlGroups.root], input: pipe.reading)
             else { return }
-            _ = shell.wait()
+            shell.wait()
             kept = pipe
         }
     }

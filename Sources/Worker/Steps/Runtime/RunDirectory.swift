@@ -65,9 +65,8 @@ struct RunDirectory {
 
     private static func cleanUp(_ path: String) {
         for entry in DirectoryListing.names(path) ?? [] {
-            let file = Glibc.open("\(path)/\(entry)/\(groupFile)", O_RDONLY | O_NOFOLLOW | O_CLOEXEC)
-            guard file >= 0 else { continue }
-            let content = try? FileDescriptor(file).readAll(bytesMax: Int(PATH_MAX), name: groupFile)
+            let content = try? FileDescriptor.open("\(path)/\(entry)/\(groupFile)", O_RDONLY | O_NOFOLLOW)
+                .readAll(bytesMax: Int(PATH_MAX), name: groupFile)
             guard let content, !content.isEmpty else { continue }
             ControlGroups(path: String(decoding: content, as: UTF8.self)).destroy(rounds: cleanupRounds)
         }

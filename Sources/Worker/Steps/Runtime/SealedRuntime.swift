@@ -1,6 +1,6 @@
-internal import CLinux
 internal import Files
 internal import Glibc
+internal import Processes
 internal import Synchronization
 
 /// A copy of crun in memory that nobody can change.
@@ -16,9 +16,9 @@ final class SealedRuntime: Sendable {
 
     /// Nil where the runtime has to start from its file; it protects itself then.
     func copy(of runtime: ContainerRuntime) -> FileDescriptor? {
-        var file = stat()
         // Without root, rules of the machine may grant user namespaces by the program's path.
-        guard runtime.isCrun, UserNamespace.current == nil, stat(runtime.path, &file) == 0 else { return nil }
+        guard runtime.isCrun, UserNamespace.current == nil, let file = stat.of(runtime.path, followingLinks: true)
+        else { return nil }
         let version = [
             Int(truncatingIfNeeded: file.st_dev), Int(truncatingIfNeeded: file.st_ino), file.st_size,
             file.st_ctim.tv_sec, file.st_ctim.tv_nsec,
@@ -31,10 +31,9 @@ final class SealedRuntime: Sendable {
 
     private static func seal(_ path: String) -> FileDescriptor? {
         // A copy would lose a label of SELinux or capabilities, and an interpreter could not open the copy of a script.
-        guard let file = try? FileDescriptor.open(path, O_RDONLY), linux_has_attributes(file.number) == 0,
+        guard let file = try? FileDescriptor.open(path, O_RDONLY), ExtendedAttributes.exist(on: file) != true,
             let bytes = try? file.readAll(bytesMax: bytesMax, name: path), bytes.starts(with: "\u{7F}ELF".utf8)
         else { return nil }
-        let number = linux_sealed_program("crun", bytes, bytes.count)
-        return number < 0 ? nil : FileDescriptor(number)
+        return try? .sealedExecutable(named: "crun", bytes)
     }
 }

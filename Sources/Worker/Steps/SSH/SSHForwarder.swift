@@ -1,12 +1,13 @@
 internal import Files
 internal import Glibc
 internal import Interfaces
+internal import Sockets
 internal import Tasks
 
 /// A Unix socket in a step whose connections lead to an SSH agent of the client.
 struct SSHSocket: Sendable {
     let agentID: String
-    private let socket: BundleSocket
+    private let socket: UnixListener
 
     var path: String { socket.path }
     var listener: FileDescriptor { socket.listener }
@@ -18,7 +19,7 @@ struct SSHSocket: Sendable {
         throws(SystemError)
     {
         self.agentID = agentID
-        socket = try BundleSocket(directory: directory, name: name)
+        socket = try UnixListener(directory: directory, name: name)
         guard chmod(path, mode_t(options.mode & 0o777)) == 0, lchown(path, options.uid, options.gid) == 0 else {
             throw SystemError("chown", path, code: errno)
         }

@@ -1,5 +1,4 @@
 internal import Files
-internal import Glibc
 
 /// The capabilities of Linux by number (capabilities(7)).
 enum Capabilities {
@@ -17,11 +16,7 @@ enum Capabilities {
         .filter { permitted & (1 << UInt64($0.offset)) != 0 }.map { "CAP_" + $0.element }
 
     private static let permitted: UInt64 = {
-        let number = open("/proc/self/status", O_RDONLY | O_CLOEXEC)
-        guard number >= 0, let content = try? FileDescriptor(number).readAll(bytesMax: 1 << 20, name: "status") else {
-            return 0
-        }
-        let lines = String(decoding: content, as: UTF8.self).split(separator: "\n")
+        let lines = (FileDescriptor.text(at: "/proc/self/status") ?? "").split(separator: "\n")
         let masks = ["CapPrm:", "CapBnd:"].map { name in
             lines.first { $0.hasPrefix(name) }
                 .flatMap { UInt64($0.dropFirst(name.count).drop { $0 == "\t" }, radix: 16) } ?? 0

@@ -3,9 +3,9 @@ internal import Glibc
 internal import Tasks
 
 /// Threads for work that changes them for good.
-enum LastThread {
+package enum DisposableThread {
     /// Runs `body` on a new thread that does nothing afterwards, and waits for it.
-    static func run<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) throws -> Value {
+    package static func run<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) throws -> Value {
         let caller = pthread_self()
         return try BlockingThread.begin {
             Result<Value, any Error> {

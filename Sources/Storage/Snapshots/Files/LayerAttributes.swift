@@ -1,22 +1,21 @@
-internal import CLinux
 internal import Files
 internal import Glibc
 internal import Transfer
 
 /// Extended attributes of a path, by the names that they have at a node with root; links are not followed.
-enum ExtendedAttributes {
+enum LayerAttributes {
     static let opaqueName = Array("trusted.overlay.opaque".utf8)
 
     /// All attributes, unsorted.
     ///
     /// A file system without attributes has none.
     static func read(_ path: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [ExtendedAttribute] {
-        let text = path.map { CChar(bitPattern: $0) } + [0]
+        let text = path.cString
         var attributes: [ExtendedAttribute] = []
         do throws(SystemError) {
-            for name in try Files.ExtendedAttributes.names(at: text, shown: shown()) {
+            for name in try ExtendedAttributes.names(at: text, shown: shown()) {
                 // One that is gone by now is none.
-                guard let value = try Files.ExtendedAttributes.value(of: name, at: text, shown: shown()) else {
+                guard let value = try ExtendedAttributes.value(of: name, at: text, shown: shown()) else {
                     continue
                 }
                 let stored = name.dropLast().map { UInt8(bitPattern: $0) }
@@ -31,23 +30,16 @@ enum ExtendedAttributes {
     static func set(
         _ attribute: ExtendedAttribute, at path: [UInt8], _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
-        let stored = try stored(attribute.name, shown())
-        let result = withCPath(path) { path in
-            withCPath(stored) { name in
-                attribute.value.withUnsafeBytes { linux_lsetxattr(path, name, $0.baseAddress, $0.count) }
-            }
-        }
-        guard result == 0 else { throw .last("lsetxattr", shown()) }
+        let name = try stored(attribute.name, shown()).cString
+        try SnapshotError.converting(ExtendedAttributes.set(name, to: attribute.value, at: path.cString, shown: shown()))
     }
 
     /// Sets an attribute of an open file.
     static func set(
         _ attribute: ExtendedAttribute, on file: FileDescriptor, _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
-        let result = withCPath(try stored(attribute.name, shown())) { name in
-            attribute.value.withUnsafeBytes { linux_fsetxattr(file.number, name, $0.baseAddress, $0.count) }
-        }
-        guard result == 0 else { throw .last("fsetxattr", shown()) }
+        let name = try stored(attribute.name, shown()).cString
+        try SnapshotError.converting(ExtendedAttributes.set(name, to: attribute.value, on: file, shown: shown()))
     }
 
     /// The name on the disk; fails where overlayfs would not show the attribute to steps.
@@ -61,8 +53,7 @@ enum ExtendedAttributes {
     static func remove(
         _ name: [UInt8], at path: [UInt8], _ shown: @autoclosure () -> String
     ) throws(SnapshotError) {
-        let stored = AttributeNames.current.stored(name)
-        let result = withCPath(path) { path in withCPath(stored) { linux_lremovexattr(path, $0) } }
-        guard result == 0 || errno == ENODATA else { throw .last("lremovexattr", shown()) }
+        let stored = AttributeNames.current.stored(name).cString
+        try SnapshotError.converting(ExtendedAttributes.remove(stored, at: path.cString, shown: shown()))
     }
 }

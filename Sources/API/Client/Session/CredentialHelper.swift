@@ -1,8 +1,11 @@
 internal import Foundation
 internal import Glibc
 
-/// Runs a program of the user's to its end.
-enum ChildProcess {
+/// Runs a Docker credential helper.
+///
+/// This does not use `ChildProcess`, which starts a new session and needs Linux 5.11: a helper may prompt on the user's
+/// terminal, and the client also runs on older kernels.
+enum CredentialHelper {
     struct Output: Sendable {
         let status: Int32
         /// Standard output.

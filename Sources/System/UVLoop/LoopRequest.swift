@@ -1,0 +1,35 @@
+internal import CUV
+
+/// A libuv request in flight, such as a write; it retains itself until its callback has run.
+final class LoopRequest {
+    private let completed: (Int32) -> Void
+
+    private init(_ completed: @escaping (Int32) -> Void) { self.completed = completed }
+
+    /// Allocates a request and passes it to `submit`, whose C callback must call `finish`.
+    ///
+    /// - Returns: The status of `submit`. If it is not 0, `completed` is never called.
+    static func start<Request>(
+        _ type: Request.Type, submit: (UnsafeMutablePointer<Request>) -> Int32,
+        completed: @escaping (UnsafeMutablePointer<Request>, _ status: Int32) -> Void
+    ) -> Int32 {
+        let pointer = UnsafeMutablePointer<Request>.allocate(capacity: 1)
+        let request = Unmanaged.passRetained(
+            LoopRequest { status in
+                completed(pointer, status)
+                pointer.deallocate()
+            })
+        uv_req_set_data(UnsafeMutableRawPointer(pointer).assumingMemoryBound(to: uv_req_t.self), request.toOpaque())
+        let status = submit(pointer)
+        if status != 0 {
+            request.release()
+            pointer.deallocate()
+        }
+        return status
+    }
+
+    /// Completes and frees the request whose `data` field is given.
+    static func finish(_ data: UnsafeMutableRawPointer?, _ status: Int32) {
+        if let data { Unmanaged<LoopRequest>.fromOpaque(data).takeRetainedValue().completed(status) }
+    }
+}
