@@ -5,7 +5,6 @@ internal import Interfaces
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
-internal import Tasks
 
 /// The client's session as seen from an executor: every question goes to the home node, which has the client.
 final class RemoteSession: StepSession {
@@ -34,14 +33,7 @@ final class RemoteSession: StepSession {
     }
 
     func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        let reply = try await ask {
-            $0.registryToken = .with {
-                $0.host = request.host
-                $0.realm = request.realm
-                $0.service = request.service
-                $0.scopes = request.scopes
-            }
-        }
+        let reply = try await ask { $0.registryToken = PeerMessage.tokenRequest(request) }
         return reply.found ? RegistryToken(text: reply.token, lifetimeSeconds: reply.tokenLifetimeSeconds) : nil
     }
 
@@ -60,25 +52,13 @@ final class RemoteSession: StepSession {
     }
 
     private func ask(
-        _ fill: @escaping @Sendable (inout Peerbuild_Peer_V1_SessionRequest) -> Void
+        _ fill: (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
-        let (dialer, coordinator, asker) = (dialer, coordinator, asker)
-        let reply = try await withTimeLimit(
-            Self.answerLimit, orThrow: PeerCallError.timedOut(service: PeerService.session.rawValue, coordinator)
-        ) {
-            let stream = try await dialer.open(.session, to: coordinator)
-            return try await withTaskCancellationHandler {
-                defer { stream.reset() }
-                var request = Peerbuild_Peer_V1_SessionRequest()
-                request.build = asker
-                fill(&request)
-                try await stream.send(request)
-                await stream.finish()
-                return try await stream.receive(Peerbuild_Peer_V1_SessionReply.self)
-            } onCancel: {
-                stream.reset()
-            }
-        }
+        var request = Peerbuild_Peer_V1_SessionRequest()
+        request.build = asker
+        fill(&request)
+        let reply: Peerbuild_Peer_V1_SessionReply = try await dialer.call(
+            .session, at: coordinator, request, timeout: Self.answerLimit)
         guard reply.error.isEmpty else { throw VertexFailure(reply.error) }
         return reply
     }
