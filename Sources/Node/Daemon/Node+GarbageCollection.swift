@@ -44,7 +44,7 @@ extension Node: LocalCache {
             let records =
                 try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
                 + ownUsage()
-            let disk = GarbageCollector.space(at: settings.root)
+            let disk = FileSystem.space(at: settings.root)
             return DiskUsageReport(
                 records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
         }

@@ -6,6 +6,7 @@ internal import Coordinator
 package import Dashboard
 package import DashboardModel
 internal import Execution
+internal import Files
 internal import Interfaces
 internal import OCI
 internal import Snapshots
@@ -22,7 +23,7 @@ extension Node: LiveSource {
 
     package func sight() async -> NodeSnapshot {
         var sight = NodeSnapshot()
-        sight.disk = GarbageCollector.space(at: root.path)
+        sight.disk = FileSystem.space(at: root.path)
         sight.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
         sight.drain = door.refusal == nil ? nil : server.drains.own.lastWords
         sight.warnings = await peers.cluster.warnings

@@ -1,5 +1,6 @@
 internal import ClusterCache
 internal import Execution
+internal import Files
 internal import GarbageCollection
 internal import Interfaces
 internal import Synchronization
@@ -25,7 +26,7 @@ extension Node {
 
     /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
     package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
-        guard let (free, total) = GarbageCollector.space(at: settings.root) else { return nil }
+        guard let (free, total) = FileSystem.space(at: settings.root) else { return nil }
         let ceiling = settings.disk.ceiling(on: total, share: total).bytesMax ?? total
         let policies = settings.disk.policies(on: total).filter { $0.filters.isEmpty && $0.keepDuration == 0 }.map(
             \.bytesMax

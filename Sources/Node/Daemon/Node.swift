@@ -7,6 +7,7 @@ internal import ContentStore
 package import Coordinator
 internal import Dashboard
 internal import Execution
+internal import Files
 internal import GarbageCollection
 internal import Gossip
 package import History
@@ -148,7 +149,7 @@ package final class Node: Sendable {
                 prefix + "hostname": settings.name,
                 prefix + "network": (settings.networkMode == .automatic ? .bridge : settings.networkMode).rawValue,
             ]) { $1 }, platforms: settings.platforms, version: settings.version)
-        if let disk = GarbageCollector.space(at: settings.root) {
+        if let disk = FileSystem.space(at: settings.root) {
             worker.collectionPolicies = settings.disk.policies(on: disk.total)
         }
         return worker

@@ -2,6 +2,7 @@ package import Cluster
 package import ClusterCache
 internal import ClusterModel
 internal import ContentStore
+internal import Files
 package import GarbageCollection
 package import GitSource
 package import ImageSource
@@ -78,7 +79,7 @@ package struct ExecutionParts: Sendable {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
         disk = GarbageCollector(settings.disk, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
             [root = stores.root] in
-            GarbageCollector.space(at: root)
+            FileSystem.space(at: root)
         }
         slots = Slots(
             count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),

@@ -98,8 +98,9 @@ __attribute__((noreturn, no_sanitize("address", "thread"))) static void be_born(
     for (;;) syscall(SYS_exit, 127);
 }
 
-// As spawn_here, but born in another control group. Only clone3 can do that, and glibc 2.36 has no function for it; the child
-// must not return from syscall(2) on a stack that it shares, so the call is made here.
+// Like spawn_here, but starts the child in another cgroup. Only clone3 can do that, and glibc 2.36 has no wrapper for it. A
+// child that shares our memory cannot return from syscall(2), so the call is made in assembly. The portable version below
+// copies the page tables: 7 ms of CPU time instead of 0.1 ms for a parent with 200 MB RSS, and a short step takes 30 ms.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     _Alignas(16) char stack[64 << 10];
     struct birth birth = {.request = request, .error = 0};

@@ -29,6 +29,9 @@ package enum FileSystem {
         return (Int64(clamping: UInt64(status.f_bavail) * unit), Int64(clamping: UInt64(status.f_blocks) * unit))
     }
 
+    /// Returns the available bytes of the file system that holds `path`, or nil if they cannot be read.
+    package static func freeBytes(at path: String) -> UInt64? { space(at: path).map { UInt64($0.free) } }
+
     /// Writes back all dirty data of the file system that holds an open file (syncfs(2)).
     package static func sync(containing descriptor: Int32) throws(SystemError) {
         guard linux_syncfs(descriptor) == 0 else { throw SystemError("syncfs", code: errno) }

@@ -99,14 +99,6 @@ package actor GarbageCollector {
         self.disk = disk
     }
 
-    /// The free bytes of the file system of `path`, and all that it has.
-    package static func space(at path: String) -> (free: Int64, total: Int64)? {
-        var status = statvfs()
-        guard statvfs(path, &status) == 0 else { return nil }
-        let unit = UInt64(status.f_frsize)
-        return (Int64(clamping: UInt64(status.f_bavail) * unit), Int64(clamping: UInt64(status.f_blocks) * unit))
-    }
-
     /// Lets it remove things from now on.
     package func start(_ account: Account) { self.account = account }
 

@@ -1,6 +1,7 @@
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
+internal import Files
 
 /// The home node of a build has no room for what only it can take: what its client sends and gets.
 struct CoordinatorDiskFull: Error, CustomStringConvertible {
@@ -25,7 +26,7 @@ struct CoordinatorDiskFull: Error, CustomStringConvertible {
             return try await body()
         } catch {
             guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
-            let free = MachineSampler.diskFree(at: path) ?? .max
+            let free = FileSystem.freeBytes(at: path) ?? .max
             guard FailureCause(of: error) == .node(.disk) || free < fullBytes else { throw error }
             throw CoordinatorDiskFull(part: part, path: path, bytesFree: free, cause: "\(error)")
         }

@@ -2,6 +2,7 @@ package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Execution
+internal import Files
 internal import Foundation
 internal import Gossip
 internal import Interfaces
@@ -177,7 +178,7 @@ package final class ContextCopies: Sendable {
     }
 
     private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {
-        let room = MachineSampler.diskFree(at: snapshots.root).map { Int64(clamping: $0) / Self.roomPart }
+        let room = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.roomPart }
         guard snapshots.contains(layer.id) || layer.bytes <= room ?? .max else {
             throw VertexFailure("there is no room for a copy of \(layer.bytes) bytes")
         }

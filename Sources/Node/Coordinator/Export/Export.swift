@@ -3,6 +3,7 @@ internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import Exporters
+internal import Files
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -161,7 +162,7 @@ struct Export: Sendable {
         for layer in trees.flatMap(\.tree.chain.layers) where !missing.contains(layer) {
             if !node.snapshots.contains(layer.id) { missing.append(layer) }
         }
-        guard !missing.isEmpty, let free = MachineSampler.diskFree(at: node.snapshots.root) else { return true }
+        guard !missing.isEmpty, let free = FileSystem.freeBytes(at: node.snapshots.root) else { return true }
         return free > UInt64(clamping: missing.totalBytes) + Self.reserveBytes
     }
 

@@ -1,9 +1,10 @@
+internal import Cluster
 internal import ClusterModel
 internal import Execution
+internal import Files
 internal import Gossip
 internal import LLB
 internal import OCI
-internal import Cluster
 internal import Scheduler
 internal import Snapshots
 internal import Solver
@@ -144,7 +145,7 @@ actor SchedulerShell {
         if fitness.lack != nil { return .unable }
         if cluster.isDraining { return .draining }
         // That its loop was late says less of this node than its own slots do.
-        let isDiskLow = MachineSampler.diskFree(at: snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
+        let isDiskLow = FileSystem.freeBytes(at: snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
         return isDiskLow ? .strained : .well
     }
 

@@ -2,6 +2,7 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
+internal import Files
 internal import Foundation
 internal import Gossip
 internal import Interfaces
@@ -87,7 +88,7 @@ final class Doctor: Sendable {
     }
 
     private func diagnoseDisk() -> Finding? {
-        guard let disk = GarbageCollector.space(at: settings.root) else { return nil }
+        guard let disk = FileSystem.space(at: settings.root) else { return nil }
         let message = "\(disk.free / 1_000_000) MB are free"
         guard disk.free < DiskMark.lowBytes else { return Finding(.ok, .disk, message) }
         return Finding(

@@ -42,7 +42,7 @@ struct MountCopies: Sendable {
     private var snapshots: SnapshotStore { fetcher.snapshots }
 
     /// Largest snapshot that this node makes or takes.
-    var limit: Int64 { min(bytesMax, (GarbageCollector.space(at: snapshots.root)?.total ?? .max) / Self.diskPart) }
+    var limit: Int64 { min(bytesMax, (FileSystem.space(at: snapshots.root)?.total ?? .max) / Self.diskPart) }
 
     // MARK: Snapshots
 
@@ -199,7 +199,7 @@ struct MountCopies: Sendable {
 
     /// Steps need the disk more than copies do: a copy leaves as much as it takes.
     private func checkRoom(for bytes: Int64) throws {
-        guard let free = GarbageCollector.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
+        guard let free = FileSystem.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
         throw NoRoom(description: "a copy takes \(bytes) bytes, and the disk has only \(free) free")
     }
 

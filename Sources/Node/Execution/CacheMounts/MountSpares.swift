@@ -89,7 +89,7 @@ final class MountSpares: Sendable {
             }
             guard let offer = next else { return }
             let (free, bytes) = (
-                GarbageCollector.space(at: mounts.layers.snapshots.root)?.free ?? 0, room(for: offer, mounts)
+                FileSystem.space(at: mounts.layers.snapshots.root)?.free ?? 0, room(for: offer, mounts)
             )
             guard bytes <= free / Self.roomPart, await !mounts.copies.disk.lacksRoom(for: bytes) else { continue }
             do { try await replicate(offer, mounts) } catch {

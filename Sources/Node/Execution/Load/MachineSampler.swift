@@ -1,3 +1,4 @@
+internal import Files
 internal import Glibc
 package import Gossip
 package import Scheduler
@@ -57,7 +58,7 @@ package actor MachineSampler {
         }
         fresh.memoryFree = Self.memoryFree(KernelText.content(of:)) ?? 0
         let wasLow = disk.isLow
-        fresh.diskFree = Self.diskFree(at: root).map { disk.told($0) } ?? 0
+        fresh.diskFree = FileSystem.freeBytes(at: root).map { disk.told($0) } ?? 0
         if disk.isLow != wasLow || fresh.isNews(after: told) { told = fresh }
         return told
     }
@@ -73,13 +74,6 @@ package actor MachineSampler {
         let machine = content("/proc/meminfo").flatMap { KernelText.memoryAvailable(meminfo: $0) }
         let groups = MemoryGroup.around(cgroup: content("/proc/self/cgroup") ?? "")
         return (groups.compactMap { $0.free(content) } + [machine].compactMap(\.self)).min()
-    }
-
-    /// Bytes that the file system of `path` still takes; nil when it cannot be asked.
-    package static func diskFree(at path: String) -> UInt64? {
-        var status = statvfs()
-        guard statvfs(path, &status) == 0 else { return nil }
-        return UInt64(status.f_bavail) * UInt64(status.f_frsize)
     }
 }
 
