@@ -1,3 +1,4 @@
+import Interfaces
 import Logging
 import OCI
 import Cluster
@@ -19,7 +20,7 @@ struct SharedRunTests {
             .init(
                 observer: .init(
                     started: { self.add("started") }, log: { self.add("\($0):" + String(decoding: $1, as: UTF8.self)) },
-                    progress: { id, _, current, _, done in self.add("\(id) \(current)\(done ? " done" : "")") }))
+                    progress: { self.add("\($0.id) \($0.current)\($0.isDone ? " done" : "")") }))
         }
 
         private func add(_ word: String) { words.withLock { $0.append(word) } }
@@ -31,8 +32,8 @@ struct SharedRunTests {
         let run = SharedRun(abandon: { Issue.record("somebody waits") }, orphaned: { _, _ in })
         let (early, late) = (Ear(), Ear())
         let first = try #require(run.join(early.follower))
-        run.observer.progress("pull", "", 1, 2, false)
-        run.observer.progress("pull", "", 2, 2, true)
+        run.observer.progress(ProgressStatus("pull", current: 1, total: 2))
+        run.observer.progress(ProgressStatus("pull", current: 2, total: 2, isDone: true))
         run.observer.started()
         run.observer.log(1, Array("one".utf8))
         let second = try #require(run.join(late.follower))

@@ -34,6 +34,9 @@ package struct AssembledImage: Sendable {
     /// In the order of the index: images, then what is stated about them.
     package var manifests: [Descriptor] { parts.map(\.manifest) + parts.compactMap(\.attestation?.manifest) }
 
+    /// The registries that have each layer's blob.
+    var origins: [Digest: [BlobOrigin]] { parts.reduce(into: [:]) { $0.merge($1.origins) { first, _ in first } } }
+
     /// All blobs in the order in which they have to be written: layers and configs, manifests, index; each once.
     package var blobs: [(descriptor: Descriptor, kind: String)] {
         var seen: Set<Digest> = []
@@ -91,39 +94,6 @@ package struct AssembledImage: Sendable {
             descriptor.annotations = annotations.isEmpty ? nil : annotations
             return descriptor.json
         }
-        return .object([
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(MediaType.ociIndex)),
-            JSONValue.Member("manifests", .array(entries)),
-        ])
-    }
-}
-
-extension Descriptor {
-    /// The descriptor with its members in the order of the specification.
-    var json: JSONValue {
-        var members = [
-            JSONValue.Member("mediaType", .string(mediaType)),
-            JSONValue.Member("digest", .string(digest.description)),
-            JSONValue.Member("size", .integer(size)),
-        ]
-        if let urls, !urls.isEmpty { members.append(JSONValue.Member("urls", .array(urls.map { .string($0) }))) }
-        if let annotations, !annotations.isEmpty {
-            members.append(JSONValue.Member("annotations", .strings(annotations)))
-        }
-        if let platform { members.append(JSONValue.Member("platform", platform.json)) }
-        return .object(members)
-    }
-}
-
-extension Platform {
-    var json: JSONValue {
-        var members = [
-            JSONValue.Member("architecture", .string(architecture)), JSONValue.Member("os", .string(os)),
-        ]
-        if let osVersion { members.append(JSONValue.Member("os.version", .string(osVersion))) }
-        if let osFeatures { members.append(JSONValue.Member("os.features", .array(osFeatures.map { .string($0) }))) }
-        if let variant { members.append(JSONValue.Member("variant", .string(variant))) }
-        return .object(members)
+        return JSONValue(["schemaVersion": 2, "mediaType": MediaType.ociIndex, "manifests": entries])
     }
 }

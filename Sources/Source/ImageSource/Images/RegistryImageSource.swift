@@ -1,8 +1,7 @@
 package import ClusterModel
 internal import ContentStore
-internal import Foundation
-package import OCI
 package import Interfaces
+package import OCI
 package import Registry
 internal import Telemetry
 
@@ -32,7 +31,7 @@ package final class RegistryImageSource: Sendable {
     /// - Throws: `ImageError.unresolved` with the registry's reason.
     package func resolve(
         _ reference: Reference, platform: Platform, mode: ImageResolveMode = .standard,
-        credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        credentials: any CredentialSource, progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> ResolvedImage {
         let span = Span.begin("resolving \(reference)")
         defer { span?.end() }
@@ -40,18 +39,14 @@ package final class RegistryImageSource: Sendable {
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider)
-            var image = ResolvedImage(
-                digest: root.digest, platformManifestDigest: loaded.manifestDigest, mediaType: root.mediaType,
-                config: loaded.config)
-            image.warning = warning
-            return image
+            return ResolvedImage(digest: root.digest, config: loaded.config, warning: warning)
         }
     }
 
     /// The digest of what a reference names, after the registry has said that the session may have it.
     package func digest(
         of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Digest {
         try await Self.explaining(reference) {
             try await root(mode, access(reference, credentials, progress)).0.digest
@@ -63,7 +58,7 @@ package final class RegistryImageSource: Sendable {
     /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
     package func hasLogin(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
         if await resolutions.isPrivate(reference) { return true }
-        return try await !access(reference, credentials) { _, _, _, _, _ in }.logins().isEmpty
+        return try await !access(reference, credentials) { _ in }.logins().isEmpty
     }
 
     /// Brings one blob of a repository, as the session may have it, into the content store.
@@ -102,22 +97,22 @@ package final class RegistryImageSource: Sendable {
     package func fetch(
         _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
         credentials: any CredentialSource, isAdmitted: Bool = false, blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         let access = access(reference, credentials, progress)
         let id = "resolve \(reference)"
-        progress(id, "", 0, 0, false)
+        progress(.started(id))
         let root: Descriptor
         var warning: String?
         if isAdmitted, let digest = reference.digest {
-            root = try await document(digest, access)
+            root = ImageLoader.root(digest)
         } else {
             (root, warning) = try await self.root(.standard, access)
         }
-        if let warning { progress("warning: " + warning, "", 0, 0, true) }
+        if let warning { progress(.done("warning: " + warning)) }
         try attributes.check(root.digest, of: reference.description)
         let loaded = try await loader.load(root, for: platform, from: access.provider)
-        progress(id, "", 0, 0, true)
+        progress(.done(id))
         var fetcher = blobFetcher
         if let sharing {
             fetcher = {
@@ -151,16 +146,13 @@ package final class RegistryImageSource: Sendable {
     ) -> Access {
         let credentials = NotedCredentials(credentials)
         let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
-            progress(text, "waiting", 0, 0, isOver)
+            progress(ProgressStatus(text, action: "waiting", isDone: isOver))
         }
         let blobs = RegistryBlobs(repository)
         let source = SharedSource(
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
-        guard let sharing else {
-            return Access(repository: repository, provider: blobs, source: source, credentials: credentials)
-        }
-        let shared = SharedBlobs(base: blobs, source: source, sharing: sharing, loader: loader)
-        return Access(repository: repository, provider: shared, source: source, credentials: credentials)
+        let shared = sharing.map { SharedBlobs(base: blobs, source: source, sharing: $0, loader: loader) }
+        return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
     }
 
     /// What the reference names, and a warning when that is not the registry's present word.
@@ -209,24 +201,5 @@ package final class RegistryImageSource: Sendable {
             "\(reference.familiar): \(error.reason); using \(known.descriptor.digest), "
             + "to which \(known.node) resolved it \(minutes) min ago"
         return (known.descriptor, warning)
-    }
-
-    /// The manifest or index with that digest, from here, from a peer, or from the registry.
-    private func document(_ digest: Digest, _ access: Access) async throws -> Descriptor {
-        if try await !loader.content.hasIntact(digest) {
-            // Whatever document it is, its digest is enough to have it.
-            let unknown = Descriptor(
-                mediaType: MediaType.ociIndex, digest: digest, size: Int64(ImageLoader.documentBytesMax))
-            let bytes = try await access.provider.document(unknown, bytesMax: ImageLoader.documentBytesMax)
-            try loader.content.put(bytes, expected: digest)
-        }
-        let bytes = try loader.content.read(digest, maximum: Int64(ImageLoader.documentBytesMax))
-        return Descriptor(mediaType: Self.mediaType(of: bytes), digest: digest, size: Int64(bytes.count))
-    }
-
-    private static func mediaType(of manifest: [UInt8]) -> String {
-        struct Typed: Decodable { var mediaType: String? }
-        let decoded = try? JSONDecoder().decode(Typed.self, from: Data(manifest))
-        return decoded?.mediaType ?? MediaType.ociManifest
     }
 }

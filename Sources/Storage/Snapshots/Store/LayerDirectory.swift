@@ -29,11 +29,7 @@ struct LayerDirectory: Sendable, Hashable {
     }
 
     func write(_ manifest: LayerManifest) throws(SnapshotError) {
-        let file = try FileDescriptor.file(manifestPath, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let written = manifest.encoded().withUnsafeBytes { bytes in
-            Result { () throws(SnapshotError) in try file.write(bytes, manifestPath) }
-        }
-        try written.get()
+        try FileDescriptor.create(manifestPath, content: manifest.encoded())
     }
 
     // MARK: Durability
@@ -75,12 +71,7 @@ struct LayerDirectory: Sendable, Hashable {
 
     /// Says durably that the layer is not on the disk yet.
     func markUnsynced(_ disk: DiskCalls) throws(SnapshotError) {
-        let file = try FileDescriptor.file(markPath, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
-        let written = (Self.bootID() ?? []).withUnsafeBytes { bytes in
-            Result { () throws(SnapshotError) in try file.write(bytes, markPath) }
-        }
-        try written.get()
-        try file.sync(markPath, disk)
+        try FileDescriptor.create(markPath, content: Self.bootID() ?? []).sync(markPath, disk)
         try syncDirectory(path, disk)
     }
 
@@ -113,18 +104,9 @@ func readFile(_ path: String) throws(SnapshotError) -> [UInt8]? {
     var status = stat()
     guard fstat(file.number, &status) == 0 else { throw .last("fstat", path) }
     var bytes = [UInt8](repeating: 0, count: Int(status.st_size))
-    var position = 0
-    while position < bytes.count {
-        let start = position
-        let total = bytes.count
-        let result = bytes.withUnsafeMutableBytes { raw in
-            Result { () throws(SnapshotError) in
-                try file.read(into: UnsafeMutableRawBufferPointer(rebasing: raw[start..<total]), at: Int64(start), path)
-            }
-        }
-        let count = try result.get()
-        guard count > 0 else { break }
-        position += count
+    let result = bytes.withUnsafeMutableBytes { raw in
+        Result { () throws(SnapshotError) in try file.fill(raw, at: 0, path) }
     }
+    _ = try result.get()
     return bytes
 }
