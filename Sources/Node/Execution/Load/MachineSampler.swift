@@ -1,5 +1,4 @@
 internal import Files
-internal import Glibc
 package import Gossip
 package import Scheduler
 internal import Solver
