@@ -3,7 +3,9 @@ package import ClusterModel
 internal import OCI
 package import Solver
 
-/// Who asks for the right to execute a key: one claim of one node, alive as long as its stream.
+/// Identifies one node's claim on a cache key.
+///
+/// The claim lasts as long as its stream.
 package struct ClaimID: Hashable, Sendable, Comparable {
     package var number: UInt64
 
@@ -12,36 +14,38 @@ package struct ClaimID: Hashable, Sendable, Comparable {
     package static func < (left: ClaimID, right: ClaimID) -> Bool { left.number < right.number }
 }
 
-/// How the work on a claimed key ended.
+/// The outcome of the work on a claimed key.
 package enum ClaimOutcome: Hashable, Sendable {
     case record(FoundRecord)
-    /// The step failed by itself; it would fail for the others too.
+    /// The step itself failed, so it would also fail for the waiting claims.
     case failed(VertexFailure)
 }
 
-/// Grants the right to execute cache keys, one claim a key at a time: the arbiter's side of "once in the cluster".
+/// Grants the right to execute a cache key to one claim at a time, so that each key runs once in the cluster.
 ///
-/// Invariant: at any moment at most one live claim holds a key. A claim ends with its outcome, or with its stream when
-/// the claimant died or was cancelled; then the next in line is granted. Outcomes are remembered for a while, so that a
-/// claim that comes before the key's digest has spread is answered with the record.
+/// Invariant: at most one open claim holds a key. A claim ends with its outcome, or with its stream if the claimant
+/// died or was cancelled; the next waiting claim is then granted. Recent outcomes are cached, so that a claim that
+/// arrives before the cache map has spread the key receives the record.
 package struct ClaimArbiter: Sendable {
-    /// Finished keys that are remembered: at 100 keys a second a good ten minutes, some 20 MB.
+    /// The maximum number of cached outcomes: about ten minutes at 100 keys per second, or 20 MB.
     package static let finishedKeysMax = 65_536
-    /// Claims that may wait for one key; beyond it, claimants are told to come again by the end of their stream.
+    /// The maximum number of claims that wait for one key.
+    ///
+    /// Further claims are refused, and their claimants retry.
     package static let waitersMax = 4_096
 
     package enum Effect: Hashable, Sendable {
         case grant(ClaimID)
-        /// That node has the key now; the claim goes on waiting.
+        /// Notify a waiting claim of the node that holds the key.
         case tell(ClaimID, holder: PeerID)
         case answer(ClaimID, ClaimOutcome)
-        /// The claim cannot be kept: end its stream.
+        /// Too many claims are waiting: end this claim's stream.
         case refuse(ClaimID)
     }
 
     private struct Claim: Sendable {
         var key: CacheKey
-        /// The node that it came from, for those who wait.
+        /// The claimant, which is reported to waiting claims.
         var node: PeerID?
     }
 
@@ -59,12 +63,14 @@ package struct ClaimArbiter: Sendable {
 
     package init() {}
 
-    /// Keys that are held now.
+    /// The number of keys that are currently held.
     package var heldCount: Int { entries.count }
 
-    /// A node asks for a key, and is told who has it while it waits.
+    /// Opens a claim.
     ///
-    /// `rejected` names a holder whose record could not be confirmed: the memory of it is dropped.
+    /// If the key is held, the claim waits and is notified of the holder.
+    ///
+    /// `rejected` names a holder whose record could not be confirmed; the cached outcome that lists it is dropped.
     package mutating func claim(
         _ key: CacheKey, by id: ClaimID, from node: PeerID? = nil, rejecting rejected: PeerID? = nil
     ) -> [Effect] {
@@ -87,9 +93,9 @@ package struct ClaimArbiter: Sendable {
         claims[holder]?.node.map { node in waiters.map { .tell($0, holder: node) } } ?? []
     }
 
-    /// The holder of a key is done with it.
+    /// Ends the holder's claim and sends its outcome to all waiting claims.
     ///
-    /// An outcome of anybody else is ignored, and ends that claim: nobody serves it any more.
+    /// If the claim does not hold the key, it is released and the outcome is ignored.
     package mutating func finish(_ id: ClaimID, with outcome: ClaimOutcome) -> [Effect] {
         guard let key = claims[id]?.key, let entry = entries[key], entry.holder == id else { return release(id) }
         entries[key] = nil
@@ -102,7 +108,7 @@ package struct ClaimArbiter: Sendable {
         return entry.waiters.map { .answer($0, outcome) }
     }
 
-    /// The claim's stream ended without an outcome.
+    /// Ends a claim whose stream closed without an outcome.
     package mutating func release(_ id: ClaimID) -> [Effect] {
         guard let key = claims.removeValue(forKey: id)?.key else { return [] }
         guard var entry = entries[key] else { preconditionFailure("claim \(id.number) is open for the free \(key)") }
@@ -120,7 +126,7 @@ package struct ClaimArbiter: Sendable {
         return [.grant(entry.holder)] + tell(entry.waiters, holder: entry.holder)
     }
 
-    /// Forgets what only a lost node held.
+    /// Removes a lost node from the cached outcomes, and drops those without another holder.
     package mutating func nodeLost(_ node: PeerID) {
         for key in finished.keys.sorted() {
             finished[key]?.result.holders.removeAll { $0 == node }
@@ -135,7 +141,7 @@ package struct ClaimArbiter: Sendable {
             finishedStart += 1
         }
         precondition(finished.count <= Self.finishedKeysMax, "\(finished.count) finished keys are remembered")
-        // Keys that were forgotten and came again stand in line twice.
+        // A key that was dropped and finished again appears twice in the order.
         if finishedOrder.count > 4 * Self.finishedKeysMax {
             var seen: Set<CacheKey> = []
             let latest = finishedOrder[finishedStart...].reversed().filter {

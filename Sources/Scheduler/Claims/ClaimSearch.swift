@@ -1,23 +1,25 @@
 package import CacheMap
 package import ClusterModel
 
-/// A claimant's way to the right to execute a key: which arbiter it asks, and when the step runs without a claim.
+/// Chooses the arbiters at which a node claims a key, and decides when the step runs without a claim.
 ///
-/// The arbiter of a key is found by rendezvous hashing over the live members. One that does not answer is as good as gone,
-/// before the cluster has said so: every claimant goes on to the same next one.
+/// A key's arbiter is found by rendezvous hashing over the live members. An arbiter that does not answer is skipped
+/// before gossip declares it dead, and all claimants fail over to the same next one.
 package struct ClaimSearch: Sendable {
-    /// Arbiters that may fail in a row before the step runs without a claim: running twice beats not running.
+    /// The number of arbiters that may fail before the step runs without a claim.
+    ///
+    /// Running twice is better than not running.
     package static let attemptsMax = 3
 
     package enum Event: Sendable {
-        /// A node wants the key; `members` are the others that answer.
+        /// The node needs the key; `members` are its live peers.
         case begun(members: [PeerID])
-        /// The arbiter that was asked ended the claim with neither the right to the key nor an outcome.
+        /// The last arbiter ended the claim without a grant or an outcome.
         case unanswered(members: [PeerID])
     }
 
     package enum Effect: Hashable, Sendable {
-        /// Claim the key there; this node may be its own arbiter.
+        /// Claim the key at this arbiter, which may be the claimant itself.
         case ask(PeerID)
         case runUnclaimed
     }
@@ -31,7 +33,7 @@ package struct ClaimSearch: Sendable {
         self.claimant = claimant
     }
 
-    /// Takes what became of the claim so far and returns what to do next.
+    /// Handles an event and returns the next action.
     package mutating func handle(_ event: Event) -> Effect {
         let members: [PeerID]
         switch event {
@@ -43,9 +45,9 @@ package struct ClaimSearch: Sendable {
             members = others
         }
         guard asked.count < Self.attemptsMax else { return .runUnclaimed }
-        // This node answers itself, also after it has turned a claim away.
+        // The claimant always remains a candidate, even after it has refused its own claim.
         let rank = { [key] (peer: PeerID) in (RendezvousHash.weight(of: peer, for: key.digest), peer) }
-        // As `RendezvousHash.owner`, with one weight for each of hundreds of members.
+        // Like `RendezvousHash.owner`; each weight is computed once, because there may be hundreds of members.
         var first = rank(claimant)
         for member in members {
             let next = rank(member)

@@ -1,29 +1,29 @@
 package import ClusterModel
 package import Solver
 
-/// How an executor comes to the result of a step: by its own record, by another node's run, or by a run of its own.
+/// Decides how an executor obtains a step's result: from a local record, from another node's run, or by running it.
 ///
-/// The arbiter's memory may be older than a collection or a crash, so a holder has the last word on its record.
+/// An arbiter's cached outcome may predate a garbage collection or a crash, so each record is confirmed with a holder.
 package struct ExecutionState: Sendable {
-    /// Records of others that may fail their confirmation before the step runs here.
+    /// The number of records that may fail confirmation before the step runs here without a claim.
     package static let rejectionsMax = 3
 
     package enum Event: Sendable {
         case begun
-        /// This node's own record of the key; nil when there is none.
+        /// The local record of the key; nil on a cache miss.
         case looked(FoundRecord?)
-        /// The claim ended with what another node made of the key.
+        /// The claim ended with the outcome of another node's run.
         case outcome(ClaimOutcome)
-        /// The record that the holder asked last has; nil when it has none, or does not answer.
+        /// The record of the last queried holder; nil if it has none or did not answer.
         case confirmed(FoundRecord?)
     }
 
     package enum Effect: Hashable, Sendable {
-        /// Look for the key among this node's own records.
+        /// Look up the key in the local records.
         case look
-        /// Claim the key, and run the step if it is granted.
+        /// Claim the key, and run the step if the claim is granted.
         ///
-        /// The arbiter forgets records of the rejected holder.
+        /// The arbiter drops the cached outcome of the rejected holder.
         case claim(rejecting: PeerID?)
         /// Ask a holder, which may be this node, whether it has the record.
         case confirm(at: PeerID)
@@ -34,13 +34,13 @@ package struct ExecutionState: Sendable {
 
     private var rejected: PeerID?
     private var rejections = 0
-    /// The outcome that is being confirmed, and its holders that were not asked yet.
+    /// The holders of the current outcome that have not been queried yet.
     private var unconfirmed: [PeerID] = []
     private var firstHolder: PeerID?
 
     package init() {}
 
-    /// Takes what was found out and returns what to do next.
+    /// Handles an event and returns the next action.
     package mutating func handle(_ event: Event) -> Effect {
         precondition(rejections < Self.rejectionsMax, "a step goes on after \(rejections) rejected records")
         switch event {

@@ -1,20 +1,20 @@
-/// Who wants a step that runs on a node, and so how long it goes on.
+/// Tracks the requesters that wait for a running step, and decides when the step is cancelled.
 ///
-/// It goes on while somebody waits for it. When the last who waited were lost, as their home died, it goes on for a while,
-/// as their build may come back by another node. Whoever joins it then takes their place: a build that comes back and is
-/// cancelled ends the step at once, as any other does.
+/// The step runs while it has a subscriber. If the last subscriber was lost, for example because its coordinator died,
+/// the step continues for a grace period, because the build may fail over to another node. A new subscriber ends the
+/// grace period: if it then cancels, the step stops at once.
 package struct StepSubscribers: Sendable {
     package enum Effect: Hashable, Sendable {
         case goOn
-        /// Go on without anybody, and call `giveUp` with this number after a while.
+        /// Keep running without subscribers, and call `gracePeriodExpired` with this number later.
         case goOnAlone(Int)
-        /// Nobody wants it, and nobody can join it any more.
+        /// Cancel the step; no subscriber can join any more.
         case stop
     }
 
     private var count = 0
     private var waiting: Set<Int> = []
-    /// The wait for builds that may come back; nil while somebody is there.
+    /// The number of the current grace period; nil while there are subscribers.
     private var vigil: Int?
     private var hasBegun = false
     private var isOvertaken = false
@@ -22,10 +22,12 @@ package struct StepSubscribers: Sendable {
 
     package init() {}
 
-    /// The step itself runs: until then it has done nothing that would be lost.
+    /// Records that the step's process has started.
+    ///
+    /// Before that, cancelling the step loses no work.
     package mutating func begun() { hasBegun = true }
 
-    /// Somebody waits for the step from now on, under this number; nil when it is being stopped.
+    /// Adds a subscriber and returns its number; nil if the step is being cancelled.
     package mutating func join() -> Int? {
         guard !isStopped else { return nil }
         count += 1
@@ -34,9 +36,9 @@ package struct StepSubscribers: Sendable {
         return count
     }
 
-    /// Somebody waits no longer.
+    /// Removes a subscriber.
     ///
-    /// `isLost`: the link broke before it said that it wants the step no more.
+    /// `isLost` means that its connection broke before it cancelled the step.
     package mutating func leave(_ number: Int, isLost: Bool) -> Effect {
         guard waiting.remove(number) != nil, waiting.isEmpty else { return .goOn }
         guard isLost, hasBegun, !isOvertaken else { return stop() }
@@ -45,10 +47,12 @@ package struct StepSubscribers: Sendable {
         return .goOnAlone(count)
     }
 
-    /// The time is over in which lost builds might have come back.
+    /// Ends a grace period; it has no effect if a subscriber has joined since.
     package mutating func giveUp(_ number: Int) -> Effect { vigil == number ? stop() : .goOn }
 
-    /// Another node runs the same step by now: builds that come back find that run.
+    /// Records that another node runs the same step.
+    ///
+    /// Builds that fail over will find that run, so no grace period is needed.
     package mutating func overtaken() -> Effect {
         isOvertaken = true
         return waiting.isEmpty && !isStopped ? stop() : .goOn

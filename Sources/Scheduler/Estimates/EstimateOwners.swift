@@ -1,27 +1,29 @@
 package import ClusterModel
 internal import OCI
 
-/// Decides which node keeps the run time of a step, so that each home can know what any other one has seen.
+/// Assigns each step's run time estimate to an owner node, through which all coordinators share their measurements.
 ///
-/// All nodes weigh the members for a coarse name alike. A home tells the keeper of each step that has run, and asks it once
-/// for a name that is new to it. Nothing waits for a keeper, and one that is lost costs only its estimates.
+/// The owner of a normalized step name is found by rendezvous hashing. A coordinator reports each run to the owner, and
+/// queries it once for each unknown name. Nothing waits for an owner, and losing one only loses its estimates.
 package struct EstimateOwners: Sendable {
-    /// Names that are asked for at once: a graph with more new steps fills all slots in any order.
+    /// The maximum number of names in one round of queries.
+    ///
+    /// A graph with more new steps fills all slots in any order.
     package static let namesMax = 256
-    /// Keepers that are asked at once.
+    /// The maximum number of owners in one round of queries.
     private static let keepersMax = 32
 
     private var asked: Set<String> = []
 
     package init() {}
 
-    /// The keeper of a coarse name among all live members.
+    /// Returns the owner of a normalized name among all live members.
     package static func keeper(of name: String, among members: [PeerID]) -> PeerID? {
         let digest = Digest.of(name.utf8)
         return members.lazy.map { (RendezvousHash.weight(of: $0, for: digest), $0) }.max { $0 < $1 }?.1
     }
 
-    /// The other nodes to ask for these coarse names, as far as they were not asked for before.
+    /// Groups the normalized names that have not been queried before by the peer that owns them.
     package mutating func questions(
         for names: [String], coordinator: PeerID, peers: [PeerID]
     ) -> [(keeper: PeerID, names: [String])] {

@@ -1,17 +1,18 @@
-/// The memory that steps needed before, by coarse name.
+/// Estimates the peak memory of steps by normalized name.
 ///
-/// An estimate rises at once and sinks slowly: too low a one gets steps killed, too high a one only makes them wait.
+/// An estimate rises at once and decays slowly: an underestimate causes OOM kills, while an overestimate only causes
+/// waiting.
 struct MemoryEstimates: Sendable {
-    /// A smaller peak closes this part of the gap.
+    /// A lower peak reduces the estimate by the difference divided by this number.
     private static let sinkingDivisor: Int64 = 4
-    /// More than any machine has, and little enough that sums over all running steps cannot overflow.
+    /// More than any machine has, but small enough that the sum over all running steps cannot overflow.
     private static let bytesMax: Int64 = 1 << 46
 
     private var bytes: [String: Int64] = [:]
-    /// The oldest name first, which is forgotten first.
+    /// The names in insertion order; the oldest is evicted first.
     private var order: [String] = []
 
-    /// Learns that a step of this name held `peak` bytes at once.
+    /// Records the peak memory of a step, in bytes.
     mutating func record(_ name: String, peak: Int64) {
         let peak = min(max(0, peak), Self.bytesMax)
         if let known = bytes[name] {
@@ -23,6 +24,6 @@ struct MemoryEstimates: Sendable {
         if order.count > RunTimeEstimates.namesMax { bytes[order.removeFirst()] = nil }
     }
 
-    /// Bytes that the step is expected to need; 0 for one that never ran.
+    /// Returns the step's expected peak memory in bytes; 0 if it has never run.
     func expected(_ request: SlotRequest) -> Int64 { min(bytes[request.name] ?? 0, request.memoryBytesMax ?? .max) }
 }

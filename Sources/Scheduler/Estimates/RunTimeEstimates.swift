@@ -1,12 +1,12 @@
 internal import Solver
 
-/// What steps took before, by coarse name: an exponentially weighted mean, so that it follows change.
+/// Estimates the run time of steps by normalized name, as an exponentially weighted moving average.
 package struct RunTimeEstimates: Sendable {
-    /// Weight of the newest measurement.
+    /// The weight of the newest sample.
     package static let newestWeight = 0.3
-    /// Names that are remembered; the oldest are forgotten.
+    /// The maximum number of names; the oldest are evicted.
     package static let namesMax = 10_000
-    /// Characters of a name that count.
+    /// Names are truncated to this length.
     private static let charactersMax = 200
 
     private var seconds: [String: Double] = [:]
@@ -14,7 +14,9 @@ package struct RunTimeEstimates: Sendable {
 
     package init() {}
 
-    /// Learns that the step with this name took `duration` seconds; what no step takes, from a peer, is ignored.
+    /// Records a step's run time in seconds.
+    ///
+    /// Values out of range, which a peer could send, are ignored.
     package mutating func record(_ name: String, seconds duration: Double) {
         guard duration >= 0, duration <= DurationEstimate.secondsMax else { return }
         if let known = seconds[name] {
@@ -27,15 +29,16 @@ package struct RunTimeEstimates: Sendable {
         precondition(seconds.count == order.count, "\(seconds.count) run times of \(order.count) names")
     }
 
-    /// The expected time of a step; the default for one that never ran.
+    /// Returns a step's expected run time, or the default if it has never run.
     package func expected(_ name: String) -> Double { known(name) ?? DurationEstimate.defaultSeconds }
 
-    /// The expected time of a step that has run; nil for others.
+    /// Returns a step's expected run time; nil if it has never run.
     package func known(_ name: String) -> Double? { seconds[name] }
 
-    /// A step's name without what changes from build to build: digits become `#`, blanks one.
+    /// Removes the parts of a step's name that vary between builds: each run of digits becomes `#`, and each run of
+    /// whitespace one space.
     package static func coarse(_ name: String) -> String {
-        // Most names are printable ASCII, where a byte is a character and Unicode's tables are not needed.
+        // Fast path for printable ASCII, which needs no Unicode tables.
         guard name.utf8.contains(where: { $0 < 0x20 || $0 > 0x7e }) else {
             var bytes: [UInt8] = []
             bytes.reserveCapacity(min(charactersMax, name.utf8.count))

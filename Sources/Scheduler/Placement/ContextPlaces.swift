@@ -1,20 +1,22 @@
 package import ClusterModel
 package import OCI
 
-/// Where copies of clients' directories are, so that a build whose home has died goes on without sending its files again.
+/// Places the replicas of build contexts, so that a build that fails over need not upload its files again.
 ///
-/// All nodes weigh the members for a directory alike. The home gives the copy to the first other one. Who leads the build
-/// next asks the first ones: the dead node may still count among them, and so may one that has come since.
+/// The coordinator replicates a context to the first other node in rendezvous order. The next coordinator queries the
+/// first few nodes, because the order may still include the dead node, or include a node that joined since.
 package enum ContextPlaces {
-    /// Nodes that are asked for a copy.
+    /// The number of nodes that are queried for a replica.
     package static let askedMax = 3
 
-    /// The node that gets the copy of `home`; nil when there is no other.
+    /// Returns the node that receives the coordinator's replica; nil if there is no other node.
     package static func keeper(of directory: Digest, coordinator: PeerID, among members: [PeerID]) -> PeerID? {
         RendezvousHash.ranked(members.filter { $0 != coordinator }, for: directory).first
     }
 
-    /// The nodes that may have a copy, the likeliest first; the asking one may be among them.
+    /// Returns the nodes that may have a replica, most likely first.
+    ///
+    /// They may include the caller.
     package static func candidates(for directory: Digest, among members: [PeerID]) -> [PeerID] {
         Array(RendezvousHash.ranked(members, for: directory).prefix(askedMax))
     }

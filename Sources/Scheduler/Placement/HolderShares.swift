@@ -1,13 +1,13 @@
 package import ClusterModel
 package import OCI
 
-/// Which node sends which layer out of the cluster: each layer once, from a node that has it.
+/// Assigns each layer of an export to one node that has it and uploads it.
 package enum HolderShares {
-    /// A layer that has to go out, and who has it.
+    /// A layer to upload.
     package struct Layer: Hashable, Sendable {
         package var id: Digest
         package var bytes: Int64
-        /// Nodes that answer and have the layer.
+        /// The live nodes that have the layer.
         package var holders: [PeerID]
 
         package init(id: Digest, bytes: Int64, holders: [PeerID]) {
@@ -17,10 +17,10 @@ package enum HolderShares {
         }
     }
 
-    /// The layers of each node, in the order in which they were given.
+    /// Returns the layers that each node uploads, in their original order.
     ///
-    /// What the home node has it sends itself, and what nobody has it has to get. The rest goes to the holder that has
-    /// the least to send so far.
+    /// The coordinator uploads the layers that it has, and those without a holder, which it must fetch first. Each
+    /// other layer goes to the holder with the fewest bytes assigned so far.
     package static func shares(of layers: [Layer], coordinator: PeerID) -> [PeerID: [Digest]] {
         var shares: [PeerID: [Digest]] = [:]
         var bytes: [PeerID: Int64] = [:]

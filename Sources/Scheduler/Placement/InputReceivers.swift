@@ -2,18 +2,18 @@ internal import ClusterModel
 internal import OCI
 internal import Solver
 
-/// The nodes to which a home has lately sent the first step of a segment, by the step's primary input.
+/// Remembers the nodes on which a coordinator recently started segments, by the segment's primary input.
 ///
-/// Such a node has the input, or fetches it now, long before any result shows that it is a holder.
+/// Such a node has the input or is fetching it, long before any result lists the node as a holder.
 struct InputReceivers: Sendable {
-    /// Placements that are remembered: the branches of a few builds.
+    /// The number of remembered placements: enough for the branches of a few builds.
     private static let placementsMax = 16
-    /// Nodes that are named for one input.
+    /// The maximum number of nodes returned for one input.
     private static let namedMax = 3
 
     private var placements: [(input: Digest, node: PeerID)] = []
 
-    /// The vertex goes to `node`.
+    /// Records that the vertex was placed on `node`.
     mutating func note(_ assignment: Assignment, at node: PeerID) {
         guard let input = assignment.inputs.first?.chain.layers.last?.id else { return }
         placements.removeAll { $0.node == node && $0.input == input }
@@ -21,7 +21,7 @@ struct InputReceivers: Sendable {
         if placements.count > Self.placementsMax { placements.removeFirst() }
     }
 
-    /// The latest nodes that got a step with the same primary input.
+    /// Returns the most recent nodes that received a step with the same primary input.
     func nodes(for assignment: Assignment) -> [PeerID] {
         let input = assignment.inputs.first?.chain.layers.last?.id
         return placements.filter { $0.input == input }.suffix(Self.namedMax).map(\.node)

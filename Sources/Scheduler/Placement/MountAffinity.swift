@@ -3,15 +3,15 @@ package import LLB
 internal import OCI
 internal import Solver
 
-/// Keeps the concurrent steps of one build that have a `shared` cache mount in common on one node.
+/// Places the concurrent steps of one build on one node if they use the same `shared` cache mount.
 ///
-/// Such steps may rely on each other's files and file locks while they run. It is a preference: a node that cannot take
-/// the step is passed over like the node of a segment.
+/// Such steps may rely on each other's files and file locks. The affinity is only a preference: if the node cannot take
+/// the step, another one is chosen.
 struct MountAffinity: Sendable {
-    /// Steps with shared mounts that were placed and have not come back, the latest last.
+    /// The unfinished steps with shared mounts, in placement order.
     private var placed: [(request: PlacementRequest, node: PeerID)] = []
 
-    /// The node of a step that shares a mount with this one; a step of the same platform is preferred.
+    /// Returns the node of a step that shares a mount with this one, preferring a step of the same platform.
     func node(for request: PlacementRequest) -> PeerID? {
         let siblings = placed.filter {
             $0.request.step?.build == request.step?.build
@@ -22,14 +22,16 @@ struct MountAffinity: Sendable {
             .node
     }
 
-    /// Notes a placement; returns whether the step has joined another one, and must stay in that node's queue.
+    /// Records a placement.
+    ///
+    /// Returns whether the step joined another one and is therefore pinned to that node.
     mutating func add(_ request: PlacementRequest, on node: PeerID) -> Bool {
         guard !request.sharedMounts.isEmpty else { return false }
         defer { placed.append((request, node)) }
         return self.node(for: request) == node
     }
 
-    /// Notes that a step has ended, or was given back.
+    /// Removes a step that has ended or was requeued.
     mutating func remove(_ vertex: VertexID) {
         if let index = placed.firstIndex(where: { $0.request.assignment.vertex == vertex }) { placed.remove(at: index) }
     }

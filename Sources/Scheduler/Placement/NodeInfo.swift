@@ -1,23 +1,25 @@
 package import ClusterModel
 package import OCI
 
-/// A node as gossip describes it: good enough to decide which nodes to ask for an offer.
+/// A node's capabilities and load, as known from gossip.
 package struct NodeInfo: Hashable, Sendable {
     package var peer: PeerID
     package var standing: NodeCondition
-    /// Whether it has missed probes and may be dead.
+    /// Whether the node has missed probes and may be dead.
     package var isSuspect: Bool
-    /// Its configured platforms, the native one first; nil when it has not said, and then it is taken to run all.
+    /// The configured platforms, the native one first.
+    ///
+    /// If nil, the node is assumed to run every platform.
     package var platforms: [Platform]?
-    /// Its name, for label constraints and error messages.
+    /// The name for label constraints and error messages.
     package var name = ""
-    /// The labels that its operator gave it.
+    /// The labels set with `--label`.
     package var labels: [String: String] = [:]
-    /// Its entitlements, emulators, devices and step network.
+    /// The entitlements, emulators, devices and step network that the node offers.
     package var capabilities: NodeCapabilities = []
     package var slots: Int
     package var running: Int
-    /// Segments waiting for a slot there.
+    /// The number of steps waiting for a slot.
     package var queued: Int
 
     package init(
@@ -44,22 +46,22 @@ package struct NodeInfo: Hashable, Sendable {
     /// The 32-bit architecture that each 64-bit one runs without an emulator.
     static let compatible = ["amd64": "386", "arm64": "arm"]
 
-    /// The platforms that it runs natively, by declaration or with an emulator; the native one is first.
+    /// The platforms that the node runs natively, by declaration or with an emulator; the native one is first.
     package var allPlatforms: [Platform] {
         (platforms ?? []) + capabilities.emulators.map { Platform(os: "linux", architecture: $0) }
     }
 
-    /// The value of one of its own labels or of BuildKit's worker labels.
+    /// Returns the value of a node label or of one of BuildKit's worker labels.
     func label(_ key: String) -> String? {
         key == Self.workerPrefix + "hostname" ? name : Self.workerLabels[key] ?? labels[key]
     }
 
-    /// Whether its CPU runs programs of the platform's architecture.
+    /// Whether the node's CPU runs programs of the platform's architecture.
     func runsNatively(_ platform: Platform) -> Bool {
         guard let own = platforms?.first?.architecture else { return true }
         return own == platform.architecture || Self.compatible[own] == platform.architecture
     }
 
-    /// Whether it has detected an emulator for the platform's architecture, or its operator has declared one.
+    /// Whether an emulator for the platform's architecture was detected or declared.
     func emulates(_ platform: Platform) -> Bool { allPlatforms.contains { $0.architecture == platform.architecture } }
 }

@@ -2,24 +2,24 @@ package import ClusterModel
 package import OCI
 internal import Solver
 
-/// A node that could run a segment, with what it said of itself when it was asked.
+/// A node that could run a segment, with the load that it reported in its offer.
 package struct Candidate: Hashable, Sendable {
     package var peer: PeerID
     package var slots: Int
     package var running: Int
-    /// Segments waiting for a slot there.
+    /// The number of steps waiting for a slot.
     package var queued: Int
-    /// Bytes of inputs that the node lacks.
+    /// The bytes of input layers that the node lacks.
     package var bytesToPull: Int64
-    /// Whether it holds all of the segment's primary input.
+    /// Whether the node has all layers of the segment's primary input.
     package var holdsPrimaryInput: Bool
-    /// Whether it has a step in its queue for any free slot that it finds (`RebalancePolicy`).
+    /// Whether the node has a queued step that it would move to any free slot (`RebalancePolicy`).
     package var seeksSlots: Bool
-    /// Whether the segment would start at once in a spare slot, however many wait.
+    /// Whether the segment would start at once in a spare slot, regardless of the queue.
     package var lendsSlot = false
-    /// The time until the step would have a slot, by the outlooks of the steps there; nil when the node does not say.
+    /// The expected wait for a slot, from the estimates of the steps on the node; nil if the node reported none.
     package var waitSeconds: Double?
-    /// Bytes of the inputs that it needs for an earlier step anyway.
+    /// The bytes of input that the node has to fetch for an earlier step anyway.
     var sharedBytes: Int64 = 0
 
     package init(
@@ -35,12 +35,14 @@ package struct Candidate: Hashable, Sendable {
         self.seeksSlots = seeksSlots
     }
 
-    /// Slots that a step would get at once.
+    /// The slots that are available at once.
     var freeSlots: Int { queued > 0 ? 0 : max(0, slots - running) }
 
     var pullSeconds: Double { Double(bytesToPull) / Placement.assumedLinkRate }
 
-    /// The load that a node offers: steps that still fetch their inputs there count as if they had them.
+    /// Returns the load to report in an offer.
+    ///
+    /// Steps that are still fetching their inputs count as running or queued.
     package static func load(
         _ load: (running: Int, queued: Int), arriving: Int, slots: Int
     ) -> (running: Int, queued: Int) {
@@ -55,53 +57,65 @@ package struct RankedCandidate: Hashable, Sendable {
     package var queueDelaySeconds: Double
     package var pullSeconds: Double
     package var runSeconds: Double
-    /// At a node without a free slot the pull also holds up the inputs of others.
+    /// The penalty for pulling to a node without a free slot, which delays the inputs of other steps.
     var tollSeconds: Double
 
-    /// `max(queue delay, pull time) + run time + toll`: pulling goes on while the segment waits for its slot.
+    /// `max(queue delay, pull time) + run time + penalty`: inputs are pulled while the segment waits for a slot.
     package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds + tollSeconds }
 }
 
-/// How good a node is for new work; a later kind gets some only when there is no earlier one.
+/// A node's fitness for new work.
+///
+/// A node in a later condition gets work only if no node in an earlier one takes it.
 package enum NodeCondition: Int, Hashable, Sendable, CaseIterable, Comparable {
     case well
-    /// It was late lately, or its disk is low.
+    /// The node's event loop stalled recently, or its disk is low.
     case strained
-    /// It takes no new work from others, but its own builds' when nobody else is there.
+    /// The node takes no new work from peers.
+    ///
+    /// It runs its own builds' steps only if no other node does.
     case draining
-    /// It said that it cannot run steps; by now it may.
+    /// The node reported that it cannot run steps; it may have recovered since.
     case unable
 
     package static func < (left: NodeCondition, right: NodeCondition) -> Bool { left.rawValue < right.rawValue }
 }
 
-/// Dynamic list scheduling of one segment: locality and load in one unit, seconds; the least wins.
+/// Scores nodes for one segment (dynamic list scheduling).
+///
+/// Locality and load are both expressed in seconds, and the lowest score wins.
 package enum Placement {
-    /// How much slower a step runs on a node whose slots are all busy: cores, memory and disk are shared.
+    /// The slowdown of a step on a node whose slots are all busy, because CPUs, memory and disk are shared.
     package static let contention = 0.5
-    /// The seconds that a second on the link of a busy node costs: without that toll a full cluster moves three times the
-    /// bytes for shorter waits, and then waits for its links.
+    /// The score added per second of transfer to a busy node.
+    ///
+    /// Without this penalty a full cluster transfers three times as many bytes to shorten waits, and its links become
+    /// the bottleneck.
     package static let linkToll = 16.0
-    /// The same for the step of a small build, which has few inputs and cannot make up for a wait.
+    /// The penalty for a step of a small build, which has few inputs and cannot make up for a wait.
     static let smallLinkToll = 4.0
-    /// Scores closer than this are a tie: estimates are not better than that.
+    /// Scores closer than this are a tie, because the estimates are not more precise.
     package static let tieSeconds = 0.02
-    /// Candidates that are asked for their gossiped load before a segment is placed; nodes with its inputs come on top.
+    /// The number of best nodes, by gossiped load, that are queried for an offer.
+    ///
+    /// Holders of inputs are queried in addition.
     package static let askedMax = 3
     /// The assumed rate of every link between nodes, in bytes per second (about 1 Gbit/s).
     package static let assumedLinkRate = DownloadRate.assumed
 
-    /// The nodes that are asked for work, as groups: one of a later group only when none of an earlier one takes it.
+    /// Groups nodes by condition, best first.
+    ///
+    /// A group is queried only if no node of an earlier group makes an offer.
     package static func groups(_ nodes: [(peer: PeerID, standing: NodeCondition)]) -> [[PeerID]] {
         NodeCondition.allCases.map { standing in nodes.filter { $0.standing == standing }.map(\.peer) }
             .filter { !$0.isEmpty }
     }
 
-    /// The score of one candidate for work of `runSeconds` on an idle node.
+    /// Scores one candidate for work that takes `runSeconds` on an idle node.
     package static func rank(_ candidate: Candidate, runSeconds: Double, isSmall: Bool = false) -> RankedCandidate {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
-        // With a free slot there is no wait; else the k-th in line waits for k of the node's slots to finish.
+        // With a free slot there is no wait. Otherwise the k-th queued step waits for k running steps to finish.
         let wait = candidate.waitSeconds ?? ahead / slots * runSeconds
         let delay = ahead > 0 && !candidate.lendsSlot ? wait : 0
         let share = min(1, Double(candidate.running) / slots)
@@ -113,17 +127,18 @@ package enum Placement {
             tollSeconds: (isSmall ? smallLinkToll : linkToll) * Double(tolled) / assumedLinkRate)
     }
 
-    /// The candidates, best first; at most `count` of them.
+    /// Returns the best `count` candidates, best first.
     ///
-    /// Ties go to the holder of the primary input, then to the home node, which has the client, then by rendezvous hash
-    /// of the segment's key, so that equal work of different homes meets.
+    /// Ties go to the holder of the primary input, then to the coordinator, which has the client's session. Remaining
+    /// ties are broken by rendezvous hash of the segment's key, so that different coordinators send equal work to the
+    /// same node.
     package static func rank(
         _ candidates: [Candidate], runSeconds: Double, isSmall: Bool = false, coordinator: PeerID, key: Digest,
         best count: Int = .max
     ) -> [RankedCandidate] {
         let ranked = candidates.map { rank($0, runSeconds: runSeconds, isSmall: isSmall) }
         let best = ranked.map(\.scoreSeconds).min() ?? 0
-        // Of hundreds only the first few are wanted: the rest is not sorted.
+        // A partial insertion sort: only the first few of possibly hundreds are needed.
         var first: [(place: (Double, Int, UInt64, PeerID), index: Int)] = []
         for (index, candidate) in candidates.enumerated() {
             let score = ranked[index].scoreSeconds

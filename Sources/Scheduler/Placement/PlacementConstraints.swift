@@ -3,8 +3,9 @@ package import OCI
 
 /// The requirements that a node has to meet to run a vertex.
 ///
-/// The coordinator places by them, a node with a queue rebalances by them, and the executor checks them before it runs the
-/// vertex. See docs/dev/decisions/005-placement-constraints.md.
+/// Placement and rebalancing filter nodes by them, and the executor checks them again before it runs the vertex. To add
+/// one, see docs/dev/extending/placement-constraint.md; for the design,
+/// docs/dev/decisions/005-placement-constraints.md.
 package struct PlacementConstraints: Hashable, Sendable {
     /// The platform whose programs the node has to run; nil for any.
     package var platform: Platform?
@@ -16,7 +17,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var labels: [LabelConstraint] = []
     /// The CDI devices that the node has to have.
     ///
-    /// Only the executor knows whether it has these very devices.
+    /// Gossip only says whether a node has any device; the executor checks the names.
     package var devices: [String] = []
     /// Whether the node has to give steps a network.
     package var needsNetwork = false
@@ -107,7 +108,7 @@ package struct PlacementConstraints: Hashable, Sendable {
             + "(\((lines + rest).joined(separator: "; "))); \(required[0].remedy)"
     }
 
-    /// Reasons, and names for each reason, that an error message lists: clusters have hundreds of nodes.
+    /// The maximum number of reasons, and of node names per reason, in an error message.
     private static let listedMax = 8
 
     private static func list(_ names: [String]) -> String {
@@ -115,7 +116,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         return names.prefix(listedMax).joined(separator: ", ") + more
     }
 
-    /// Why a node that meets the requirements does not get the vertex.
+    /// Explains why a node that meets the requirements does not get the vertex.
     private func state(of node: NodeInfo) -> String {
         if excludedNodes.contains(node.peer) { return "has already failed the step" }
         return node.standing == .draining ? "is cordoned or draining" : "cannot run steps"

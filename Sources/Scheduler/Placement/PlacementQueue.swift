@@ -3,7 +3,7 @@ package import LLB
 package import OCI
 package import Solver
 
-/// The number of one search for a node; later ones have higher numbers.
+/// Identifies one placement; later placements have higher numbers.
 package struct PlacementID: Hashable, Sendable, Comparable {
     package var number: Int
 
@@ -12,16 +12,16 @@ package struct PlacementID: Hashable, Sendable, Comparable {
     package static func < (left: PlacementID, right: PlacementID) -> Bool { left.number < right.number }
 }
 
-/// A vertex that needs a node, with what the choice depends on.
+/// A vertex to place, with the inputs of the decision.
 package struct PlacementRequest: Hashable, Sendable {
     package var assignment: Assignment
     /// The requirements for its node, including the nodes that the assignment excludes.
     package var constraints: PlacementConstraints
-    /// Names of the segment's vertices from this one on, for the estimate of their run time.
+    /// The names of the segment's remaining vertices, for estimating their run time.
     package var segment: [String]
-    /// The build and priority by which nodes may offer it a spare slot.
+    /// The build and priority, by which a node may offer a spare slot.
     package var step: SlotRequest?
-    /// Ids of its `shared` cache mounts (`MountAffinity`).
+    /// The ids of the step's `shared` cache mounts (`MountAffinity`).
     package var sharedMounts: Set<String> = []
 
     package init(
@@ -34,14 +34,14 @@ package struct PlacementRequest: Hashable, Sendable {
     }
 }
 
-/// Where a segment goes, with everything that was weighed.
+/// The node chosen for a segment, with the candidates that were scored.
 package struct PlacementDecision: Hashable, Sendable {
     package var node: PeerID
-    /// Best first; empty when there was nothing to choose.
+    /// The scored candidates, best first; empty if there was no choice.
     package var candidates: [RankedCandidate]
     /// The constraints that were enforced (`PlacementConstraints.resolved`); they travel with the vertex.
     package var constraints: PlacementConstraints
-    /// Whether the step shares a cache mount with another step there, and must not move to a free slot elsewhere.
+    /// Whether the step shares a cache mount with another step on the node, and so must not be rebalanced.
     package var isPinned = false
 
     package init(
@@ -53,46 +53,50 @@ package struct PlacementDecision: Hashable, Sendable {
     }
 }
 
-/// What a few nodes are asked at once: their load, and how much of these layers they lack.
+/// A query for offers: each node reports its load and how many bytes of these layers it lacks.
 package struct PlacementQuestion: Hashable, Sendable {
     package var includesCoordinator: Bool
-    /// Other nodes to ask, the most promising first.
+    /// The peers to query, the most promising first.
     package var peers: [PeerID]
-    /// The layers that have to be on the executor, each once.
+    /// The layers that the executor needs, without duplicates.
     package var layers: [LayerDescriptor]
-    /// So many of the layers, from the first on, are the segment's primary input.
+    /// The number of leading layers that form the segment's primary input.
     package var primary: Int
-    /// As in `PlacementRequest`.
+    /// See `PlacementRequest.step`.
     package var step: SlotRequest?
 }
 
-/// Chooses nodes for the segments of a home: gossiped load narrows the choice, the best few and nodes with the inputs
-/// are asked, and the least score wins.
+/// Chooses nodes for a coordinator's segments.
 ///
-/// Segments are placed one at a time: two branches that are decided at once would both see the same idle node. What this
-/// home gave to a node and has not got back counts as that node's load.
+/// Gossiped load narrows the choice. The best few nodes and the holders of the inputs are queried for offers, and the
+/// lowest score wins.
+///
+/// Segments are placed one at a time, because two concurrent placements would both choose the same idle node. Vertices
+/// that this coordinator has placed on a node count as its load until they end.
 package struct PlacementQueue: Sendable {
     package enum Event: Sendable {
         /// A segment needs a node.
         case requested(PlacementID, PlacementRequest)
-        /// The nodes that are there now: this one, and the members that answer.
+        /// The current nodes: the coordinator and its live peers.
         case surveyed(PlacementID, coordinator: NodeInfo, peers: [NodeInfo])
-        /// The offers that came in time.
+        /// The offers that arrived before the timeout.
         case offered(PlacementID, [Candidate])
-        /// A placed vertex came back from its node.
+        /// A vertex that was placed on this node has ended or was requeued.
         case ended(on: PeerID)
-        /// A step of that name took so many seconds.
+        /// A step with this name ran for `seconds`.
         case ran(String, seconds: Double)
-        /// So much came from outside the cluster in so many seconds.
+        /// A download from a registry or a remote cache has finished.
         case downloaded(bytes: Int64, seconds: Double)
     }
 
-    /// What a placement needs next.
+    /// The next action of a placement.
     package enum Order: Hashable, Sendable {
-        /// Say which nodes are there.
+        /// Reply with `nodesListed`.
         case survey
         case ask(PlacementQuestion)
-        /// The placement is over; without a decision when no available node satisfies the constraints.
+        /// The placement is finished.
+        ///
+        /// The decision is nil if no available node satisfies the constraints.
         case settle(PlacementDecision?)
     }
 
@@ -103,21 +107,21 @@ package struct PlacementQueue: Sendable {
 
     private let coordinator: PeerID
     private var estimates = RunTimeEstimates()
-    /// Of registries and caches.
+    /// The download rate from registries and remote caches.
     private var downloads = DownloadRate()
-    /// Vertices that this home gave to a node and that have not come back.
+    /// The number of unfinished vertices that this coordinator has placed on each node.
     private var outstanding: [PeerID: Int] = [:]
     private var receivers = InputReceivers()
     private var affinity = MountAffinity()
-    /// Placements in the order in which they came; the first is being decided.
+    /// The placements in arrival order; the first is in progress.
     private var line: [(id: PlacementID, request: PlacementRequest)] = []
     private var newest = PlacementID(number: 0)
-    /// The choice for the first in line, once it is known which nodes are there.
+    /// The search for the first placement, once the nodes are listed.
     private var search: PlacementSearch?
 
     package init(coordinator: PeerID) { self.coordinator = coordinator }
 
-    /// Takes what happened and returns what the placements need next, each at most one thing.
+    /// Handles an event and returns at most one action per placement.
     package mutating func handle(_ event: Event) -> [Effect] {
         switch event {
         case .requested(let id, let request):
@@ -148,10 +152,10 @@ package struct PlacementQueue: Sendable {
         }
     }
 
-    /// A placed step has come back from its node, and no longer attracts steps that share its cache mounts.
+    /// Records that a step has left its node, so that it no longer attracts steps that share its cache mounts.
     package mutating func releaseMounts(of vertex: VertexID) { affinity.remove(vertex) }
 
-    /// The seconds of those steps of the graph that this node knows, and the coarse names of the others.
+    /// Returns the known run times of the graph's steps, and the normalized names of the steps without one.
     package func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
         var (seconds, unknown) = ([Digest: Double](), [String]())
         for vertex in graph.vertices {
@@ -162,12 +166,12 @@ package struct PlacementQueue: Sendable {
         return (seconds, unknown)
     }
 
-    /// The seconds of those coarse names that this node knows.
+    /// Returns the known run times of these normalized names.
     package func known(_ names: [String]) -> [String: Double] {
         names.reduce(into: [:]) { $0[$1] = estimates.known($1) }
     }
 
-    /// The offer with what this home has learned: how long the step of that name runs, and how fast downloads are.
+    /// Adds this coordinator's estimates of the step's run time and of the download rate to a remote cache hit.
     package func priced(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
         var offer = offer
         offer.bytesPerSecond = downloads.bytesPerSecond
@@ -175,7 +179,7 @@ package struct PlacementQueue: Sendable {
         return offer
     }
 
-    /// The time that steps of this name took before; nil when none has run.
+    /// Returns the expected run time of a step with this name; nil if none has run.
     package func knownSeconds(of name: String) -> Double? { estimates.known(RunTimeEstimates.coarse(name)) }
 
     private func turn(of id: PlacementID) -> PlacementRequest {
@@ -185,7 +189,7 @@ package struct PlacementQueue: Sendable {
         return first.request
     }
 
-    /// Begins with the first in line.
+    /// Starts the first pending placement.
     private func begin() -> [Effect] { line.first.map { [Effect(placement: $0.id, order: .survey)] } ?? [] }
 
     private mutating func choose(for id: PlacementID, _ coordinator: NodeInfo, _ peers: [NodeInfo]) -> [Effect] {

@@ -3,34 +3,37 @@ internal import ClusterModel
 internal import OCI
 internal import Solver
 
-/// The choice of a node for one segment: which nodes to ask, in which order, and whose offer wins.
+/// The search for one segment's node: it decides which nodes to query, in which order, and whose offer wins.
 struct PlacementSearch: Sendable {
-    /// Peers of each standing whose gossiped load is weighed: in a larger cluster that load is too old to matter.
+    /// The number of peers per condition whose gossiped load is compared.
+    ///
+    /// In larger clusters that load is too stale to be useful.
     private static let weighedMax = 32
-    /// Holders of inputs that are asked whatever gossip says: a busy one may still beat a pull.
+    /// The number of input holders that are queried regardless of their load: a busy holder may still be faster than a
+    /// pull.
     private static let holdersMax = 2
 
     private let assignment: Assignment
     private let constraints: PlacementConstraints
     private let step: SlotRequest?
     private let coordinator: PeerID
-    /// Peers that may have the segment.
+    /// The peers that are eligible for the segment.
     private let peers: [NodeInfo]
     private let receivers: [PeerID]
     private let runSeconds: Double
     private let layers: [LayerDescriptor]
     private let bytes: Int64
-    /// Groups that were not asked yet, best standing first.
+    /// The groups that have not been queried yet, best condition first.
     private var groups: ArraySlice<[PeerID]>
-    /// The node on which the segment began, if it can go on there.
+    /// The node on which the segment started, if it can continue there.
     private let begunAt: PeerID?
     private var asked: Set<PeerID> = []
-    /// What this home had given to each node when the question was put.
+    /// The coordinator's unfinished vertices per node at the time of the query.
     private var given: [PeerID: Int] = [:]
-    /// The best of those that were asked first.
+    /// The best node of the first query; it gets the segment if no node answers.
     private var silent: PeerID?
 
-    /// `receivers` have a step of this home with the same primary input.
+    /// `receivers` are running a step of this coordinator with the same primary input.
     init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
         assignment = request.assignment
         step = request.step
@@ -40,7 +43,7 @@ struct PlacementSearch: Sendable {
         let constraints = request.constraints.resolved(among: [coordinator] + peers)
         self.constraints = constraints
         let own = constraints.isSatisfied(by: coordinator) ? [coordinator] : []
-        // A draining home is asked again after all others: its steps would end with it.
+        // A draining coordinator is queried only after all other nodes, because its steps would end with it.
         let begun = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
             .flatMap { $0.standing < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
         begunAt = constraints.coordinator == nil ? begun?.peer : own.first?.peer
@@ -62,7 +65,7 @@ struct PlacementSearch: Sendable {
         bytes = layers.totalBytes
     }
 
-    /// The peers that may have the segment: all with some of its inputs, and others from a place that its key decides.
+    /// Samples the eligible peers: all that have some of the inputs, plus others from an offset derived from the key.
     private static func weighed(
         of peers: [NodeInfo], for request: PlacementRequest, with receivers: [PeerID],
         _ isEligible: (NodeInfo) -> Bool
@@ -83,12 +86,12 @@ struct PlacementSearch: Sendable {
         return weighed
     }
 
-    /// A segment stays where it began; else the first group is asked.
+    /// Keeps a segment on the node where it started; otherwise queries the first group.
     mutating func begin(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
         begunAt.map { .settle(decision(for: $0)) } ?? ask(outstanding)
     }
 
-    /// The best offer wins; without any the next group is asked.
+    /// Chooses the best offer, or queries the next group if there is none.
     mutating func offered(_ candidates: [Candidate], _ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
         for candidate in candidates {
             precondition(asked.contains(candidate.peer), "\(candidate.peer) made an offer and was not asked")
@@ -110,7 +113,7 @@ struct PlacementSearch: Sendable {
     }
 
     private mutating func ask(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
-        // No offer has come in time: one of the nodes may be slow rather than gone.
+        // No node answered in time, but one may be slow rather than dead.
         guard let group = groups.popFirst() else { return .settle(silent.map { decision(for: $0) }) }
         given = outstanding
         let members = peers.filter { group.contains($0.peer) }
@@ -127,7 +130,7 @@ struct PlacementSearch: Sendable {
         return .ask(question)
     }
 
-    /// What gossip says of a peer, as if it were an offer.
+    /// Derives a candidate from a peer's gossiped load.
     private func estimate(_ node: NodeInfo) -> Candidate {
         let holdsInput = assignment.inputs.first?.holders.contains(node.peer) ?? false
         return Candidate(
@@ -136,7 +139,7 @@ struct PlacementSearch: Sendable {
         ).counting(given[node.peer] ?? 0)
     }
 
-    /// A holder of some inputs as if it were idle; nil for other nodes.
+    /// Returns a holder of some inputs as an idle candidate; nil for other nodes.
     private func holding(_ node: NodeInfo) -> Candidate? {
         let holds = { (input: Assignment.Input) in input.holders.contains(node.peer) }
         guard assignment.inputs.contains(where: holds) || assignment.sideInputs.contains(where: holds) else {
@@ -156,7 +159,8 @@ struct PlacementSearch: Sendable {
 }
 
 extension Candidate {
-    /// The candidate with a load of at least the `given` vertices that a home has with it: its own word may be older.
+    /// Raises the candidate's load to at least the coordinator's `assigned` vertices, which its offer may not include
+    /// yet.
     func counting(_ given: Int) -> Candidate {
         var candidate = self
         candidate.running = max(running, min(slots, given))

@@ -1,20 +1,22 @@
 internal import ClusterModel
 internal import Solver
 
-/// Evens out the queues of a cluster without a free slot: says which step asks where for its wait, and whether it moves.
+/// Balances queues when the cluster has no free slot, by comparing a step's expected wait here and on other nodes.
 ///
-/// The waits of the most urgent steps differ little, however long the queues behind them are. So other steps ask too, and
-/// work leaves a long queue early: at the end the node's one link could not feed all the slots that become free.
+/// The most urgent steps wait about equally long on all nodes, however long the queues behind them are, so other steps
+/// are compared too. Work must leave a long queue early: near the end, the node's one link could not feed all the slots
+/// that become free.
 struct QueueBalancer: Sendable {
-    /// Between two comparisons.
+    /// The interval between two comparisons.
     private static let periodNanoseconds = Duration.seconds(2).nanoseconds
-    /// Nodes that one comparison asks, beside the takers.
+    /// The number of nodes that one comparison queries, in addition to the recent targets.
     private static let askedMax = 8
-    /// Nodes that got the last steps are asked again: they have most inputs of the next ones.
+    /// The number of recent targets that are queried again, because they have most inputs of the next steps.
     private static let takersMax = 3
-    /// One of so many comparisons is for the most urgent step.
+    /// One in this many comparisons is for the most urgent step.
     private static let urgentEvery: UInt64 = 4
-    /// A step moves only if that saves so many seconds, and this share of its wait: estimates are not better than that.
+    /// A step moves only if that saves this many seconds and this share of its wait; the estimates are not more
+    /// precise.
     private static let gainSecondsMin = 5.0
     private static let gainShareMin = 0.2
 
@@ -29,13 +31,15 @@ struct QueueBalancer: Sendable {
         comparedAt.map { now.nanoseconds - $0.nanoseconds >= Self.periodNanoseconds } ?? true
     }
 
-    /// Keeps the takers as gossip describes them now, if a comparison is due.
+    /// Updates the recent targets from gossip, if a comparison is due.
     mutating func refresh(from peers: [NodeInfo], at now: MonotonicInstant) {
         guard isDue(at: now) else { return }
         takers = takers.compactMap { taker in peers.firstIndex { $0.peer == taker.peer }.map { peers[$0] } }
     }
 
-    /// The step that asks now, and the nodes that it asks: some `busy` ones and the takers; nil when none asks.
+    /// Returns the step to compare and the nodes to query: some `busy` ones and the recent targets.
+    ///
+    /// Returns nil if no comparison is due.
     mutating func next(
         of steps: ArraySlice<RebalancePolicy.Step>, beside busy: [NodeInfo], at now: MonotonicInstant
     ) -> (step: RebalancePolicy.Step, asked: [NodeInfo])? {
@@ -50,7 +54,8 @@ struct QueueBalancer: Sendable {
         return (step, asked)
     }
 
-    /// The node where the step would start much sooner than here, its move counted; nil when it stays.
+    /// Returns the node where the step would start much sooner, including the transfer of its inputs; nil if the step
+    /// stays.
     mutating func taker(of step: RebalancePolicy.Step, among asked: [NodeInfo], _ offers: [Candidate]) -> PeerID? {
         let toll = step.outlook?.isSmall == true ? Placement.smallLinkToll : Placement.linkToll
         let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + toll) * offer.pullSeconds }
@@ -62,7 +67,8 @@ struct QueueBalancer: Sendable {
         return best.peer
     }
 
-    /// The most urgent step if it is its turn or its build is small; else the more urgent of any two.
+    /// Chooses the most urgent step if it is its turn or its build is small; otherwise the more urgent of two random
+    /// steps.
     private mutating func choose(of steps: ArraySlice<RebalancePolicy.Step>) -> RebalancePolicy.Step? {
         let isLess = { (one: Int, other: Int) in
             steps[one].outlook?.urgency ?? 0 < steps[other].outlook?.urgency ?? 0

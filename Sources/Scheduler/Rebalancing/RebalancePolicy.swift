@@ -2,36 +2,37 @@ package import ClusterModel
 internal import OCI
 package import Solver
 
-/// Finds free slots on other nodes for the steps that wait in one node's queue.
+/// Finds free slots on other nodes for the steps in one node's queue.
 ///
-/// The node with the queue looks, as only it knows that a step has not begun. It gives the step back to its home with the
-/// name of a free node, and the home places it anew (`StepMoves`). A step moves once it has waited as long as its inputs
-/// take to that node: the cluster never spends more time on moves than steps have lost in queues. While no
-/// slot is free, steps move to nodes where they would start much sooner (`QueueBalancer`).
+/// The node with the queue searches, because only it knows that a step has not started. It requeues the step at its
+/// coordinator and names a free node, and the coordinator places the step again (`RequeueState`). A step moves once it
+/// has waited as long as its inputs take to transfer, so the cluster never spends more time on moves than steps have
+/// lost in queues. While no slot is free, steps move to nodes where they would start much sooner (`QueueBalancer`).
 package struct RebalancePolicy: Sendable {
-    /// The pause between two rounds of questions, and the shortest wait that is worth a move.
+    /// The interval between two rounds of queries, and the shortest wait that justifies a move.
     package static let period = Duration.milliseconds(200)
-    /// How long a round waits for answers: a node that hangs must not keep free slots idle.
+    /// The timeout of a query: a node that hangs must not keep free slots idle.
     package static let answerLimit = Duration.milliseconds(300)
-    /// A strained node gets only steps that have waited so many seconds.
+    /// A degraded node only gets steps that have waited this many seconds.
     package static let strainedSeconds = 5.0
-    /// Questions that each node hears in a period when all queues together ask enough: it is all but never missed.
+    /// The target number of queries that each node receives per interval from all queues, so that a free node is rarely
+    /// missed.
     private static let questionsHeard = 4
-    /// Nodes that one round asks for their load, and offers that it asks for afterwards.
+    /// The maximum number of load queries in one round, and of offer queries after them.
     private static let askedMax = 256
 
     /// A step that waits for a slot and may run elsewhere.
     package struct Step: Hashable, Sendable {
         package var number: Int
-        /// When it joined the queue.
+        /// The time at which the step was queued.
         package var since: MonotonicInstant
-        /// The requirements for a node that takes it over.
+        /// The requirements for a target node.
         package var constraints: PlacementConstraints
-        /// The layers that it needs, each once.
+        /// The input layers, without duplicates.
         package var layers: [LayerDescriptor]
-        /// Nil when its home has not said.
+        /// The coordinator's estimate, if it sent one.
         package var outlook: DurationEstimate?
-        /// From then on it has waited so long that any free node is worth a move.
+        /// The time from which the step has waited long enough to move to any free node.
         package let goesAnywhereFrom: MonotonicInstant
 
         package init(
@@ -49,39 +50,42 @@ package struct RebalancePolicy: Sendable {
             goesAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
         }
 
-        /// Whether it has waited so long that any free node is worth a move.
+        /// Whether the step has waited long enough to move to any free node.
         package func goesAnywhere(at now: MonotonicInstant) -> Bool { now >= goesAnywhereFrom }
     }
 
     package enum Event: Sendable {
-        /// A round begins: these steps wait, the oldest first, and these other nodes answer.
+        /// A round starts, with the queued steps (oldest first) and the live peers.
         case due([Step], peers: [NodeInfo])
-        /// The offers that came in time.
+        /// The offers that arrived before the timeout.
         case offered([Candidate])
     }
 
     package enum Effect: Hashable, Sendable {
-        /// Always the last effect; a round is over when there is none.
+        /// Query nodes for offers.
+        ///
+        /// This is always the last effect; without it the round is over.
         case ask(PlacementQuestion)
-        /// Give the step of that number back to its home, unless it has begun.
+        /// Requeue this step at its coordinator, unless it has started.
         case giveBack(Int, to: PeerID)
     }
 
-    /// Where in the list of peers the next round goes on; each node begins elsewhere.
+    /// The position in the list of peers at which the next round continues; each node starts at a different one.
     private var cursor: Int
-    /// Nodes that the next round asks.
+    /// The number of nodes that the next round queries.
     private var breadth = 2 * Self.questionsHeard
     private var steps: ArraySlice<Step> = []
-    /// The step that offers are awaited for, and from which nodes; nil while the round asks for loads.
+    /// The step whose offers are awaited, and the queried nodes; nil during the load query.
     private var offered: (step: Step, asked: Set<PeerID>)?
-    /// The nodes that were asked for their load, then those of them that have a free slot left.
+    /// The nodes whose load was queried; after the replies, those that still have a free slot.
     private var nodes: [NodeInfo] = []
-    /// The free slots of those, less the steps that were given back for them: their next offer may come before a step does.
+    /// The free slots of those nodes, minus the steps moved to them: a node's next offer may be sent before such a step
+    /// arrives.
     private var room: [PeerID: Int] = [:]
     private var offersLeft = 0
 
     private var comparison: QueueBalancer
-    /// The step for which the round asks how long it would wait elsewhere, and at which nodes.
+    /// The step whose expected wait is being compared, and the queried nodes.
     private var compared: (step: Step, asked: [NodeInfo])?
 
     package init(node: PeerID) {
@@ -89,10 +93,10 @@ package struct RebalancePolicy: Sendable {
         cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
     }
 
-    /// Takes what happened and returns what to do.
+    /// Handles an event and returns the next actions.
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
         let effects = advance(event, at: now)
-        // The caller's next change of its queue would have to copy all steps.
+        // Release the slice, or the caller's next change to its queue would copy all steps.
         if effects.isEmpty || compared != nil { steps = [] }
         return effects
     }
@@ -129,7 +133,9 @@ package struct RebalancePolicy: Sendable {
         return nodes.isEmpty ? [] : [question(nodes, [])]
     }
 
-    /// Nodes with a queue ask too: the fewer there are, the more nodes each of them asks, until it finds room.
+    /// Records the free slots and adapts the fan-out.
+    ///
+    /// The fewer nodes have a queue, the more nodes each one queries until it finds free slots.
     private mutating func noteLoads(_ offers: [Candidate]) {
         let asked = nodes.count
         room = [:]
@@ -138,7 +144,7 @@ package struct RebalancePolicy: Sendable {
         let oldest = steps.first?.constraints ?? PlacementConstraints()
         let fit = room.isEmpty ? 0 : nodes.count { $0.standing == .well && oldest.isSatisfied(by: $0) }
         let enough = offers.count(where: \.seeksSlots) + fit / max(1, steps.count)
-        // None at all counts as a quarter of one: two such rounds lead to the widest.
+        // Zero counts as a quarter, so two such rounds reach the maximum fan-out.
         breadth = min(Self.askedMax, 4 * Self.questionsHeard * (asked + 1) / (4 * enough + 1) + 1)
     }
 
@@ -154,20 +160,21 @@ package struct RebalancePolicy: Sendable {
         return []
     }
 
-    /// The free node that lacks least gets the step, if the step has waited as long as that takes.
+    /// Moves the step to the free node that lacks the fewest bytes, if the step has waited as long as that transfer
+    /// takes.
     private mutating func move(
         _ step: Step, _ offers: [Candidate], of asked: Set<PeerID>, at now: MonotonicInstant
     ) -> [Effect] {
         let best = offers.filter { $0.freeSlots > 0 }.min { $0.pullSeconds < $1.pullSeconds }
         let taker = best.flatMap { $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
         if let taker { room[taker, default: 0] -= 1 }
-        // One that is silent is not waited for again.
+        // A node that did not answer is not queried again in this round.
         let free = Set(offers.filter { $0.freeSlots > 0 }.map(\.peer))
         nodes.removeAll { asked.contains($0.peer) && !free.contains($0.peer) || room[$0.peer] == 0 }
         return taker.map { [.giveBack(step.number, to: $0)] } ?? []
     }
 
-    /// No slot is free: asks how long a step would wait here and at some of the others.
+    /// Queries the expected wait of one step here and on some other nodes, when no slot is free.
     private mutating func compareWaits(at now: MonotonicInstant) -> [Effect] {
         compared = comparison.next(of: steps, beside: nodes, at: now)
         guard let (step, asked) = compared else { return [] }

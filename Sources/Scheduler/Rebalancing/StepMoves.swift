@@ -1,29 +1,32 @@
 package import ClusterModel
 internal import Solver
 
-/// A home's side of `RebalancePolicy`: where a step goes that a node gave back from its queue, and when it has to stay.
+/// The coordinator's side of `RebalancePolicy`: decides where a requeued step goes, and when a step is pinned to its
+/// queue.
 package struct StepMoves: Sendable {
-    /// Times that a step may be given back; then it keeps its place in a queue.
+    /// The number of times that a step may be requeued before it is pinned.
     package static let movesMax = 32
-    /// A step that so many nodes have failed stays in its queue: moves must not use up the tries that it has.
+    /// A step that has failed on this many nodes is pinned, so that moves do not use up its remaining attempts.
     package static let failuresMax = 3
 
-    /// What to place next.
+    /// The request for the next placement.
     package private(set) var request: PlacementRequest
     private var shunned: [PeerID]
     private var count = 0
 
-    /// Begins with the first placement of a step; `avoided` nodes get it only when no other takes it.
+    /// Starts with a step's first placement.
+    ///
+    /// The `antiAffinity` nodes get the step only if no other node takes it.
     package init(_ request: PlacementRequest, avoiding avoided: [PeerID] = []) {
         self.request = request
         shunned = request.assignment.excluded + avoided
     }
 
-    /// The step goes to `node`.
+    /// Records a placement on `node`.
     ///
-    /// Returns the nodes that it must not be given back for; nil when it has to stay there.
+    /// Returns the nodes to which the step must not be rebalanced; nil if it is pinned.
     package mutating func placed(on node: PeerID) -> [PeerID]? {
-        // This home does not see the node that was named, or will not have it.
+        // The suggested node was not chosen: this coordinator does not see it, or has ruled it out.
         if count > 0, let named = request.assignment.node, named != node { shunned.append(named) }
         let stays =
             request.constraints.coordinator != nil || count >= Self.movesMax
@@ -31,9 +34,11 @@ package struct StepMoves: Sendable {
         return stays ? nil : shunned
     }
 
-    /// The step came back, as `node` has a free slot: the rest of its segment goes there too.
+    /// Records that the step was requeued because `node` has a free slot.
     ///
-    /// False when the step had to stay.
+    /// The rest of its segment follows it.
+    ///
+    /// Returns false if the step has moved too often.
     package mutating func givenBack(for node: PeerID) -> Bool {
         count += 1
         request.assignment.node = node
@@ -46,7 +51,9 @@ package struct StepMoves: Sendable {
         shunned.append(node)
     }
 
-    /// The step came back from a `node` that drains, and is placed freely; false when it had to stay.
+    /// Records that a draining `node` evicted the step, which may then go to any other node.
+    ///
+    /// Returns false if it has moved too often.
     package mutating func evicted(from node: PeerID) -> Bool {
         count += 1
         request.assignment.node = nil

@@ -1,13 +1,13 @@
 internal import ClusterModel
 
-/// The steps of one build in a `SlotQueue`, and the time that they have had.
+/// One build's steps in a `SlotQueue`, and the slot time that they have used.
 struct SlotAccount: Sendable {
-    /// The next to start comes first.
+    /// The waiting steps in start order.
     var waiting: [SlotQueue.Ticket] = []
     var running = 0
-    /// The round of turns in which its next step starts.
+    /// The round in which the build's next step starts.
     var turn = 0
-    /// The time of all its steps in slots, until `countedAt`.
+    /// The slot time of all the build's steps until `countedAt`.
     private var counted = Duration.zero
     private(set) var countedAt: MonotonicInstant
 
@@ -15,12 +15,12 @@ struct SlotAccount: Sendable {
 
     var isIdle: Bool { running == 0 && waiting.isEmpty }
 
-    /// The time of all its steps in slots, those that still run included.
+    /// Returns the slot time of all the build's steps, including running ones.
     func used(at now: MonotonicInstant) -> Duration {
         counted + .nanoseconds((now - countedAt).nanoseconds * Int64(running))
     }
 
-    /// So many steps start, or end if the number is negative.
+    /// Adds to the number of running steps; a negative number ends steps.
     mutating func add(running steps: Int, at now: MonotonicInstant) {
         counted = used(at: now)
         countedAt = now

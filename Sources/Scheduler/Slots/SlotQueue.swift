@@ -1,75 +1,82 @@
 package import ClusterModel
 package import Solver
 
-/// Decides which waiting step of a node starts next.
+/// Decides which of a node's waiting steps starts next.
 ///
-/// - **Order.** The higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
-///   take turns, in which a long chain is ahead by a bounded number (`DurationEstimate`), and within a round work of peers goes
-///   first. The steps of one build start by the length of their chains, then in the order in which they came.
-/// - **Spare slots.** A running step cannot give its slot back. So a small build gets a spare slot while a big one has more
-///   slots than it, and any build gets one while a less urgent one runs. A step that stays long in a spare slot takes over
-///   the next slot that becomes free. In a crowd a build that is known to be large gets none.
-/// - **Priority slot.** When nothing else lets it start, a high-priority build without a running step gets one extra slot.
-/// - **Memory.** A step starts only if the memory that it needed before fits beside that of the running steps. Others pass
-///   it meanwhile only as far as they leave room for it. Nobody passes a step that has to run alone.
+/// - **Order.** Higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
+///   take turns; a long critical path gives a bounded lead (`DurationEstimate`), and within a round steps from peers go
+///   first. One build's steps start by the length of their critical path, then in arrival order.
+/// - **Spare slots.** A running step cannot be preempted. Instead, a small build gets a spare slot while a big build
+///   has more slots than it, and any build gets one while a build of lower priority runs. A long step in a spare slot
+///   takes over the next regular slot that becomes free. On a crowded node, a build that is known to be large gets no
+///   spare slot.
+/// - **Priority slot.** If it cannot start otherwise, a high-priority build without a running step gets one extra slot.
+/// - **Memory.** A step starts only if its estimated memory fits beside that of the running steps. Other steps may
+///   overtake it only if they leave room for it. No step overtakes an exclusive step.
 ///
-/// Whenever nothing runs and something waits, a step starts.
+/// If no step is running, a waiting step always starts.
 package struct SlotQueue: Sendable {
-    /// The caller's number for one request; no two that wait or run have the same.
+    /// The caller's number for a request, unique among the waiting and running steps.
     package typealias Ticket = Int
 
     package enum Event: Sendable {
         case requested(Ticket, SlotRequest)
-        /// The step has ended, or waits no longer: it was cancelled or taken back. An unknown ticket is ignored.
+        /// The step has ended, or was cancelled or requeued.
+        ///
+        /// An unknown ticket is ignored.
         case left(Ticket)
-        /// A step of this coarse name held so many bytes at once.
+        /// A step with this normalized name had this peak memory.
         case measured(name: String, peakBytes: Int64)
-        /// All steps together may have so many bytes from now on; nil, as at first, when nobody knows.
+        /// The memory available to all steps together has changed; nil, the initial value, means unknown.
         case memoryChanged(bytes: Int64?)
-        /// The running steps hold so many bytes together, which counts where it is more than was expected of them.
+        /// The current memory use of all running steps.
+        ///
+        /// It counts if it exceeds their estimates.
         case memoryHeld(bytes: Int64)
-        /// The time of `wakeAt` has come.
+        /// The time in `wakeAt` has been reached.
         case woke
     }
 
     package enum Effect: Hashable, Sendable {
-        /// The step starts, and has its slot until it has `left`.
+        /// The step starts, and holds its slot until the event `left`.
         case grant(Ticket, isSpare: Bool)
-        /// The queue is full; the ticket is forgotten.
+        /// The queue is full; the ticket is dropped.
         case refuse(Ticket)
     }
 
-    /// Steps that wait at a node: several times as many as one home gives out, so that not all nodes can be full.
+    /// The default queue limit: several times as many steps as one coordinator dispatches, so that it cannot fill all
+    /// nodes.
     package static let waitingMaxDefault = 4_096
-    /// A step that has run this long is likely to go on, and makes its build a big one.
+    /// A step that has run this long is likely to continue, and makes its build count as big.
     package static let longStep = Duration.seconds(3)
-    /// A build whose steps have had this much time is a big one.
+    /// A build that has used this much slot time counts as big.
     static let bigUse = Duration.seconds(10)
-    /// A build is small until its steps have had this much time; after that only beside one that has had `bigFactor`
-    /// times as much.
+    /// A build counts as small until it has used this much slot time.
+    ///
+    /// After that it is small only beside a build that has used `bigFactor` times as much.
     static let smallUse = Duration.seconds(60)
     static let bigFactor = 4
-    /// Between two looks at whether a build has become big.
+    /// The interval at which the queue checks whether a build has become big.
     static let wakePeriod = Duration.seconds(1)
-    /// The time of a build without steps is remembered at least this long: its next step may be on its way.
+    /// The slot time of a build without steps is kept at least this long, because its next step may be about to arrive.
     static let accountLife = Duration.seconds(60)
 
-    /// A step is one turn ahead for each so many seconds of its chain, and `leadMax` turns at most.
+    /// A step leads by one turn per this many seconds of its critical path, up to `leadMax` turns.
     private static let secondsPerTurn = 1.0
     private static let leadMax = 256.0
-    /// Small builds go first so many times in a row; then another one does.
+    /// The number of consecutive steps of small builds that go first before a step of another build does.
     package static let smallStreakMax = 4
-    /// From so many builds on a node on, those that are known to be large leave the spare slots to the small ones.
+    /// With this many builds on a node, builds that are known to be large leave the spare slots to small ones.
     private static let crowd = 3
 
-    /// The least starts first.
+    /// The lowest rank starts first.
     private typealias Rank = (priority: Int, size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
 
     private struct Running: Sendable {
         var request: SlotRequest
         var since: MonotonicInstant
         var isSpare: Bool
-        /// Whether it started before a step that was ahead of it and waited for memory.
+        /// Whether the step overtook one that was waiting for memory.
         var hasPassed: Bool
     }
 
@@ -77,19 +84,19 @@ package struct SlotQueue: Sendable {
     package let spareSlots: Int
     private let hasPrioritySlot: Bool
     package let waitingMax: Int
-    /// The time at which a step may start though nothing else happens; the caller sends `woke` then.
+    /// The time at which a step may start without any other event; the caller sends `woke` then.
     package private(set) var wakeAt: MonotonicInstant?
 
     private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
     private var outlooks = WaitingOutlooks()
     private var running: [Ticket: Running] = [:]
     private var accounts: [BuildID: SlotAccount] = [:]
-    /// Builds with waiting steps.
+    /// The builds with waiting steps.
     private var line: Set<BuildID> = []
     private var sparesTaken = 0
-    /// The step in the priority slot, which is a spare slot but not one of `sparesTaken`.
+    /// The step in the priority slot, which is a spare slot that does not count in `sparesTaken`.
     private var priorityTicket: Ticket?
-    /// Steps of small builds that have got a slot since the last other step.
+    /// The number of consecutive steps of small builds that got a slot.
     private var smallStreak = 0
     private var arrivals = 0
     private var round = 0
@@ -107,10 +114,10 @@ package struct SlotQueue: Sendable {
         self.waitingMax = waitingMax
     }
 
-    /// The spare slots of a node unless its operator says otherwise: enough for the fair share of a second build.
+    /// Returns the default number of spare slots: enough for the fair share of a second build.
     package static func spareSlots(beside slots: Int) -> Int { (slots + 1) / 2 }
 
-    /// Steps that run, those in spare slots included.
+    /// The number of running steps, including those in spare slots.
     package var runningCount: Int { running.count }
     package var waitingCount: Int { waiting.count }
 
@@ -121,11 +128,11 @@ package struct SlotQueue: Sendable {
         return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
     }
 
-    /// Takes what happened and returns the steps that start now, in order.
+    /// Handles an event and returns the steps that start now, in order.
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
         switch event {
         case .requested(let ticket, let request):
-            // A step that runs once more has had its place already.
+            // An exclusive step is a retry, which was admitted before.
             guard waiting.count < waitingMax || request.isAlone else { return [.refuse(ticket)] }
             enqueue(ticket, request, at: now)
         case .left(let ticket): remove(ticket, at: now)
@@ -141,7 +148,7 @@ package struct SlotQueue: Sendable {
         return effects
     }
 
-    /// The reason for which a step waits; nil when it does not wait.
+    /// Returns the reason why a step waits; nil if it is not waiting.
     package func wait(of ticket: Ticket) -> SlotWait? {
         guard let request = waiting[ticket]?.request else { return nil }
         if isAtLimit(request), let steps = request.stepsMax { return .limit(steps: steps) }
@@ -151,7 +158,7 @@ package struct SlotQueue: Sendable {
         return hasFreeSlot ? .otherStep : .slot
     }
 
-    /// Whether a step that came now would start at once in a spare slot.
+    /// Whether a new step would start at once in a spare slot.
     package func wouldLend(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
         if !hasFreeSlot, qualifiesForPrioritySlot(request) { return true }
         let account = accounts[request.build] ?? SlotAccount(at: now)
@@ -160,15 +167,16 @@ package struct SlotQueue: Sendable {
         return lenders(at: now).contains { $0.yields(to: request, of: account, at: now) }
     }
 
-    /// The seconds until a step that came now would have a slot, if steps take as long as their homes expect.
+    /// Returns the seconds until a step would get a slot, if all steps take as long as estimated.
     ///
-    /// `arriving` steps will be in line before it. `isWaiting`: it is in this queue already. Priorities, turns and memory are left out.
+    /// The `arriving` steps will be queued before it. `isWaiting` means that the step is already in this queue.
+    /// Priorities, turns and memory are ignored.
     package func expectedWait(
         of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false, at now: MonotonicInstant
     ) -> Double {
         var rests = running.values.map { other in
             let (expected, run) = (other.request.outlook?.seconds ?? 0, (now - other.since).inSeconds)
-            // A step that is overdue may go on for long.
+            // A step that has exceeded its estimate may run much longer.
             return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : DurationEstimate.defaultSeconds)
         }
         rests += repeatElement(0, count: max(0, slots - rests.count))
@@ -177,7 +185,7 @@ package struct SlotQueue: Sendable {
         return outlooks.wait(of: step, behind: arriving, isWaiting: isWaiting, rests: rests)
     }
 
-    // MARK: Coming and going
+    // MARK: Adding and removing steps
 
     private mutating func enqueue(_ ticket: Ticket, _ request: SlotRequest, at now: MonotonicInstant) {
         precondition(waiting[ticket] == nil && running[ticket] == nil, "ticket \(ticket) was requested twice")
@@ -187,7 +195,7 @@ package struct SlotQueue: Sendable {
         outlooks.add(ticket, request)
         var account = accounts.removeValue(forKey: request.build) ?? SlotAccount(at: now)
         if line.insert(request.build).inserted { account.turn = round + 1 }
-        // A step that a more urgent build shares has that build's priority.
+        // Priorities can differ within a build: a step shared with a more urgent build has that build's priority.
         let last = account.waiting.lastIndex { other in
             guard let other = waiting[other]?.request else { return true }
             return (other.priority, other.isAlone ? 1 : 0, other.outlook?.chainSeconds ?? 0)
@@ -210,7 +218,7 @@ package struct SlotQueue: Sendable {
         }
     }
 
-    /// Moves the oldest long step from a spare slot to the one that has become free.
+    /// Moves the oldest long step from a spare slot to the regular slot that became free.
     private mutating func takeOverSlot(at now: MonotonicInstant) {
         guard sparesTaken > 0 || priorityTicket != nil else { return }
         let long = running.filter { $0.value.isSpare && now - $0.value.since >= Self.longStep }
@@ -229,7 +237,7 @@ package struct SlotQueue: Sendable {
         accounts = accounts.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.accountLife }
     }
 
-    // MARK: The next step
+    // MARK: Starting steps
 
     private var hasFreeSlot: Bool { running.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots }
 
@@ -238,7 +246,7 @@ package struct SlotQueue: Sendable {
             && accounts[request.build]?.running ?? 0 == 0 && fits(request)
     }
 
-    /// Also passes a step that runs alone, as that step may hang.
+    /// Starts a high-priority step, even beside an exclusive step, because that step may hang.
     private mutating func startInPrioritySlot(at now: MonotonicInstant) -> Effect? {
         guard hasPrioritySlot, priorityTicket == nil else { return nil }
         let qualified = line.compactMap { build -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
@@ -286,10 +294,10 @@ package struct SlotQueue: Sendable {
         return .grant(ticket, isSpare: isSpare)
     }
 
-    /// The first waiting step of each build for which there is a slot, in the order of their claims to it.
+    /// Returns the first waiting step of each build that may have a slot now, in rank order.
     private func candidates(at now: MonotonicInstant) -> [Ticket] {
         let lenders = hasFreeSlot ? nil : self.lenders(at: now)
-        // A long queue is looked at each second, and as a rule no step in it may have a spare slot.
+        // Fast path: a long queue is checked every second, and usually none of its steps may have a spare slot.
         if let lenders,
             !outlooks.steps.contains(where: { step in
                 lenders.contains { $0.mayYield(to: step.priority, step.outlook) }
@@ -306,7 +314,7 @@ package struct SlotQueue: Sendable {
             if let lenders, !lenders.contains(where: { $0.yields(to: request, of: account, at: now) }) { continue }
             found.append((ticket, rank(request, of: account, arrival: arrival)))
         }
-        // No two have the same arrival: the order of the set does not show.
+        // Arrival numbers are unique, so the order of the set does not affect the result.
         return found.sorted { $0.rank < $1.rank }.map(\.ticket)
     }
 
@@ -324,12 +332,12 @@ package struct SlotQueue: Sendable {
         request.stepsMax.map { (accounts[request.build]?.running ?? 0) >= max(1, $0) } ?? false
     }
 
-    /// Whether the request's memory is there now.
+    /// Whether the request's estimated memory is available now.
     private func fits(_ request: SlotRequest) -> Bool {
         fits(request, beside: running.values) && fits(request, beside: [], and: heldBytes)
     }
 
-    /// Whether the memory of the request, of these steps and `more` bytes is there at once.
+    /// Whether the request, these steps and `more` bytes fit in memory together.
     private func fits(_ request: SlotRequest, beside steps: some Sequence<Running>, and more: Int64 = 0) -> Bool {
         guard let memoryBytes else { return true }
         return steps.reduce(estimates.expected(request) + more) { $0 + estimates.expected($1.request) } <= memoryBytes
@@ -337,15 +345,17 @@ package struct SlotQueue: Sendable {
 
     // MARK: Spare slots
 
-    /// A running step, for whose slot another build may get a spare one.
+    /// A step in a regular slot.
+    ///
+    /// It cannot be preempted, so a build that would preempt it gets a spare slot.
     private struct Lender {
         var priority: BuildPriority
-        /// The running steps of its build and their time so far; nil unless the build is big.
+        /// The number of running steps and the slot time of its build; nil unless the build is big.
         var big: (running: Int, used: Duration)?
-        /// Builds that are known to have more seconds of work get no spare slot for this one.
+        /// A build that is known to have more seconds of work gets no spare slot on account of this step.
         var borrowerSecondsMax: Double
 
-        /// Whether it may yield to such a step, whatever that step's build has had here.
+        /// Whether it may yield to such a step, regardless of the slot time that the step's build has used here.
         func mayYield(to other: BuildPriority, _ outlook: DurationEstimate?) -> Bool {
             guard other == priority else { return other > priority }
             return big != nil && outlook?.buildSeconds ?? 0 <= borrowerSecondsMax
@@ -360,7 +370,9 @@ package struct SlotQueue: Sendable {
         }
     }
 
-    /// A build is big when it could fill the node by itself, has a long step, or has had much time.
+    /// Returns the steps in regular slots.
+    ///
+    /// A build is big if it could fill the node, has a long step, or has used much slot time.
     private func lenders(at now: MonotonicInstant) -> [Lender] {
         let isCrowded = line.count >= Self.crowd || line.union(running.values.map(\.request.build)).count >= Self.crowd
         return running.values.compactMap { step in

@@ -12,21 +12,23 @@ package enum BuildPriority: Int, Hashable, Sendable, CaseIterable, Comparable {
     package static func < (left: BuildPriority, right: BuildPriority) -> Bool { left.rawValue < right.rawValue }
 }
 
-/// A step that wants a slot, with everything that its place in line depends on.
+/// A step's request for a slot, with everything that determines its rank.
 package struct SlotRequest: Hashable, Sendable {
     package var build: BuildID
-    /// Whether a peer sent the step, which then goes first among equals: finishing beats starting.
+    /// Whether a peer sent the step.
+    ///
+    /// It then goes first among equals, which favours finishing work over starting it.
     package var isFromPeer: Bool
     package var priority: BuildPriority
-    /// The step waits while this many steps of its build run; nil for no limit.
+    /// The step waits while this many steps of its build are running; nil for no limit.
     package var stepsMax: Int?
-    /// The step's coarse name (`RunTimeEstimates.coarse`), by which its memory is learned.
+    /// The step's normalized name (`RunTimeEstimates.normalize`), which keys its memory estimate.
     package var name: String
-    /// The step's own limit of memory, which it cannot exceed; nil for none.
+    /// The step's own memory limit; nil for none.
     package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
     package var isAlone: Bool
-    /// Nil when its home has not said, as older ones do not.
+    /// The coordinator's estimate; nil for operations other than exec.
     package var outlook: DurationEstimate?
 
     package init(
@@ -44,16 +46,16 @@ package struct SlotRequest: Hashable, Sendable {
     }
 }
 
-/// The reason for which a step has no slot yet.
+/// The reason why a step is waiting for a slot.
 package enum SlotWait: Hashable, Sendable {
     /// All slots are taken.
     case slot
-    /// Its build runs as many steps as it may.
+    /// The build has reached its limit of parallel steps.
     case limit(steps: Int)
-    /// It is expected to need `bytes`, and they are not there beside the running steps.
+    /// The step's estimated memory does not fit beside the running steps.
     case memory(bytes: Int64)
-    /// It has to run alone, and other steps still run.
+    /// The step is exclusive, and other steps are still running.
     case emptyNode
-    /// Another step runs alone, or is first in line and waits for memory.
+    /// An exclusive step is running, or an earlier step is waiting for memory.
     case otherStep
 }

@@ -1,8 +1,8 @@
 internal import Solver
 
-/// The priorities and outlooks of the steps in a `SlotQueue`, the longest step first.
+/// The priorities and estimates of the steps waiting in a `SlotQueue`, the longest step first.
 ///
-/// Peers ask a busy node for its wait several times a second: these are plain numbers, which need no sorting then.
+/// Peers query a busy node's expected wait several times per second, so the list is kept sorted.
 struct WaitingOutlooks: Sendable {
     struct Step: Sendable {
         var ticket: SlotQueue.Ticket
@@ -22,9 +22,11 @@ struct WaitingOutlooks: Sendable {
         if let place = steps.firstIndex(where: { $0.ticket == ticket }) { steps.remove(at: place) }
     }
 
-    /// The seconds until `step` has one of the slots that are busy for `rests` more seconds, the shortest first.
+    /// Returns the seconds until `step` gets a slot; `remaining` is the time until each slot is free, in ascending
+    /// order.
     ///
-    /// All steps that are as urgent go before it, also the `arriving` ones. `isWaiting`: it is one of these steps.
+    /// All steps that are at least as urgent start first, including the `arriving` ones. `isWaiting` means that `step`
+    /// is in this list.
     func wait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, rests: [Double]) -> Double {
         var (rests, own) = (rests, isWaiting ? step : nil)
         func seat(_ other: DurationEstimate?) {
