@@ -1,5 +1,6 @@
 package import CacheMap
 package import ClusterModel
+internal import OCI
 
 /// A stored result: what a cache key gave.
 package struct CacheRecord: Hashable, Sendable {
@@ -36,10 +37,7 @@ package struct CacheRecord: Hashable, Sendable {
 
     /// Bytes of the layers that it names, each counted once.
     package var bytes: Int64 {
-        var seen: [LayerDescriptor] = []
-        for layer in outputs.compactMap(\.self).flatMap(\.layers) where !seen.contains(where: { $0.id == layer.id }) {
-            seen.append(layer)
-        }
-        return seen.reduce(0) { $0 + $1.bytes }
+        var seen: Set<Digest> = []
+        return outputs.compactMap(\.self).flatMap(\.layers).filter { seen.insert($0.id).inserted }.totalBytes
     }
 }

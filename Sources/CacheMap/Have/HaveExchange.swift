@@ -23,8 +23,6 @@ package struct HaveExchange: Sendable {
         var deadline: MonotonicInstant
     }
 
-    /// Peers that are asked at once for the same keys.
-    package static let askedMax = 3
     /// A datagram's answer is waited for this long: four round trips of a slow link, or a busy loop.
     package static let answerLimit: Duration = .milliseconds(100)
     /// Questions under way; beyond it streams are used.

@@ -12,6 +12,7 @@ internal import Logging
 internal import OCI
 internal import Scheduler
 internal import Solver
+internal import SwiftProtobuf
 internal import Worker
 
 /// Places a vertex and runs it there, on this node or a peer.
@@ -85,8 +86,8 @@ struct Dispatcher: Sendable {
     let times: StepTimes
     let executor: Executor
     let dialer: any PeerDialer
-    /// Whether what uses secrets, agents or logins stays at this node: without a cluster key anybody may be a member.
-    let keepsSecrets: Bool
+    /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
+    let hasClusterKey: Bool
     let logger: Logger
     let gate = AdmissionControl()
 
@@ -101,7 +102,7 @@ struct Dispatcher: Sendable {
     }
 
     private func dispatch(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
-        let hasSecrets = keepsSecrets ? await usesSecrets(work) : false
+        let hasSecrets = hasClusterKey ? false : await usesSecrets(work)
         let choices: [PlacementConstraints]
         do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(error) }
         var outcome = Outcome.unplaceable(nil)
@@ -198,10 +199,7 @@ struct Dispatcher: Sendable {
     func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
         guard node != dialer.selfID else { return executor.prefetcher.add([reading]) }
         do {
-            let stream = try await dialer.open(.prefetch, to: node)
-            try await stream.send(PeerMessage.prefetch(reading))
-            await stream.finish()
-            while try await stream.receive() != nil {}
+            let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, PeerMessage.prefetch(reading))
         } catch {
             logger.debug(
                 "cannot ask a node to prefetch a tree",

@@ -4,6 +4,7 @@ package import ClusterModel
 internal import Foundation
 internal import LLB
 internal import OCI
+internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
@@ -50,7 +51,7 @@ package struct RemoteExecution: Sendable {
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
     ) async throws -> StepRequest.Outcome? {
         var request = request
-        (request.traceparent, request.reference) = (BuildScope.traceparent, BuildScope.current?.build ?? "")
+        request.reference = BuildScope.current?.build ?? ""
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
             defer { if link?.isLost == true { leaveRunning(stream) } else { parting.end(stream) } }
