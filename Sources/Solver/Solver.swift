@@ -3,19 +3,23 @@ internal import ClusterModel
 package import LLB
 package import OCI
 
-/// The live build graph of a home node, merged over all its builds: what has to be looked up, digested and run, and when.
+/// A coordinator's live build graph, merged over all its builds.
 ///
-/// It works from the wanted edges backwards and does the least that can decide: first keys from definitions, then keys
-/// from content, and only what misses both is run. Vertices that are equal by digest are one vertex, whoever asked.
-/// A decision is a value: `handle` takes an event and returns effects in the order in which they must happen.
+/// It decides what to look up, digest and run, and when.
+///
+/// The solver works backwards from the requested edges and does the least work necessary: it tries definition keys,
+/// then content keys, and runs only what misses both. Vertices with the same digest are shared between builds. It
+/// performs no I/O: `handle` takes an event and returns effects in the order in which they must happen.
 package struct Solver: Sendable {
-    /// A vertex that loses so many executors fails its build, also if they drained or it only waited there.
+    /// A vertex that loses this many executors fails its build, even if they drained or it was only queued there.
     ///
     /// The coordinator has a much lower limit for nodes that crash while the step runs.
     package static let executorsLostMax = 16
-    /// Times that a vertex may lose its result to holders that do not give it.
+    /// The number of times that holders may fail to deliver a vertex's result.
     package static let resultsLostMax = 5
-    /// Times that a lost result is sought among the others that may have it; then it is made anew, whoever says so.
+    /// The number of times that a lost result is looked up at other nodes.
+    ///
+    /// After that it is rebuilt, even if a node has a record.
     package static let resultsSoughtMax = 1
 
     struct Target: Sendable {
@@ -25,9 +29,9 @@ package struct Solver: Sendable {
     }
 
     var live: [VertexID: LiveVertex] = [:]
-    /// What each build holds, in the order in which it came.
+    /// The vertices of each build, in insertion order.
     var held: [BuildID: [VertexID]] = [:]
-    /// Vertices and requests that have come so far.
+    /// The number of vertices and of requests so far.
     private var vertexCountEver = 0
     private(set) var requestCount = 0
     var targets: [Target] = []
@@ -35,35 +39,38 @@ package struct Solver: Sendable {
     var queue: [VertexID] = []
     var effects: [SolverEffect] = []
     var segmentNodes: [SegmentID: PeerID] = [:]
-    /// Live vertices of each segment.
+    /// The number of live vertices in each segment.
     var segmentSizes: [SegmentID: Int] = [:]
     var segmentCount = 0
-    /// The vertex that ran, or runs, for each key whose record counts for nothing.
+    /// For each key that ignores the cache, the vertex that ran it or is running it.
     var uncachedRuns: [CacheKey: VertexID] = [:]
     var forecasts: [BuildID: BuildForecast] = [:]
-    /// Raised when a live vertex is refreshed: only builds that began in the same epoch share vertices.
+    /// Incremented when a live vertex is refreshed.
+    ///
+    /// Only builds that started in the same epoch share vertices.
     var epoch = 0
     private var epochs: [BuildID: Int] = [:]
 
     package init() {}
 
-    /// Number of vertices that live builds hold.
+    /// The number of vertices that running builds hold.
     package var vertexCount: Int { live.count }
 
-    /// What changes when builds want more than before.
+    /// The number of requests so far; it changes whenever builds want more.
     package var requestsSeen: Int { requestCount }
 
-    /// Number of segments whose node is remembered.
+    /// The number of segments whose node is remembered.
     package var segmentCountHeld: Int { segmentNodes.count }
 
-    /// All live vertices in the order in which they came, for what is rare: walking a dictionary would differ from run
-    /// to run.
+    /// All live vertices in insertion order, for rare operations.
+    ///
+    /// A dictionary's order would differ between runs.
     var order: [VertexID] { live.map { ($0.value.serial, $0.key) }.sorted { $0.0 < $1.0 }.map(\.1) }
 
-    /// The vertex behind an id, as long as a build holds it.
+    /// Returns the vertex with this id, as long as a build holds it.
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }
 
-    /// The keys and the result of a vertex of a build; nil until it has one.
+    /// Returns the record and aliases of a build's vertex; nil until it has a result.
     package func settled(
         _ digest: Digest, for build: BuildID
     ) -> (record: FoundRecord, aliases: [CacheKey], isWhole: Bool)? {
@@ -78,7 +85,7 @@ package struct Solver: Sendable {
         return nil
     }
 
-    /// What each vertex of a build came to: its result if it was wanted, and the key of its record.
+    /// Returns the key of each vertex of a build, and its result if it was wanted.
     package func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
         var outcomes: [Digest: (key: CacheKey?, result: VertexResult?)] = [:]
         for id in held[build] ?? [] where outcomes[id.digest]?.result == nil {
@@ -87,7 +94,7 @@ package struct Solver: Sendable {
         return outcomes
     }
 
-    /// The builds that hold a vertex, in the order in which they came.
+    /// Returns the builds that hold a vertex, in the order in which they joined.
     package func builds(of id: VertexID) -> [BuildID] { live[id]?.builds ?? [] }
 
     package mutating func handle(_ event: SolverEvent) -> [SolverEffect] {
@@ -172,7 +179,7 @@ package struct Solver: Sendable {
             live[id] = LiveVertex(
                 id: id, vertex: vertex, inputs: inputs, dependencies: InputDependency.all(of: vertex),
                 ignoresCache: vertex.metadata.ignoreCache, serial: vertexCountEver)
-            // Nobody else adds this one: when it is there already, it is the last.
+            // Only this loop adds the vertex, so if it is already a consumer, it is the last one.
             for input in inputs where live[input.vertex]?.consumers.last != id {
                 live[input.vertex]?.consumers.append(id)
             }
@@ -185,7 +192,7 @@ package struct Solver: Sendable {
             live[id]?.resultsLost = 0
             live[id]?.refusesOffers = false
             live[id]?.fallback = nil
-            // Those that wanted its result before it failed are live as long as the build that failed is.
+            // Consumers that wanted its result before the failure stay live as long as the failed build does.
             queue += live[id]?.consumers ?? []
         }
         if live[id]?.builds.contains(build) == false {
@@ -221,7 +228,7 @@ package struct Solver: Sendable {
             }
             bereft.formUnion(vertex.inputs.map(\.vertex).filter { !gone.contains($0) })
             if let segment = vertex.segment { leave(segment) }
-            // Builds that came to a waiting twin later do not hold this vertex: the twin runs itself.
+            // Builds that joined a waiting duplicate later do not hold this vertex, so the duplicate runs itself.
             for twin in vertex.twins where live[twin]?.state == .awaitingTwin {
                 live[twin]?.state = .awaitingInputs
                 queue.append(twin)
@@ -231,7 +238,7 @@ package struct Solver: Sendable {
         uncachedRuns = uncachedRuns.filter { !gone.contains($0.value) }
     }
 
-    /// A vertex of the segment is gone; the segment goes with the last.
+    /// Removes a vertex from its segment, and the segment with its last vertex.
     private mutating func leave(_ segment: SegmentID) {
         let size = segmentSizes[segment] ?? 0
         precondition(size > 0, "a vertex leaves segment \(segment.number), which has \(size)")
@@ -241,11 +248,11 @@ package struct Solver: Sendable {
 }
 
 extension Vertex {
-    /// What keeps a vertex apart from an equal one: it, and all that comes of it.
+    /// Returns the salt that keeps a vertex and its descendants apart from equal ones.
     ///
-    /// A client's directory belongs to the session that its source names, so that its digest says it all. One that names
-    /// none belongs to the session of the build that asks, and so does what takes a client's login. Work that ignores the
-    /// cache is shared with other builds that ignore it, and with none that would have taken a record.
+    /// A client's directory belongs to the session that its source names, so its digest identifies it. A source that
+    /// names no session belongs to the requesting build's session, as does one that uses a client's credentials. Work
+    /// that ignores the cache is shared only with other builds that ignore it.
     ///
     /// As in BuildKit, `local.unique` also identifies a directory: a build whose graph includes the result of another
     /// running build joins that build's vertex instead of reading a directory of the same name from its own client.
@@ -265,7 +272,7 @@ extension Vertex {
 }
 
 extension DefinitionGraph {
-    /// The vertices that it takes to make these edges, which are vertices of the graph as a rule.
+    /// Returns the vertices that are needed to produce these edges.
     fileprivate func reachable(from edges: [Edge]) -> Set<Digest> {
         var seen: Set<Digest> = []
         var stack = edges.map(\.vertex)

@@ -1,28 +1,30 @@
 internal import LLB
 internal import OCI
 
-/// The expected times of a build's steps: the chains that they begin, and their sum.
+/// The expected run times of a build's steps: each step's critical path, and the total.
 struct BuildForecast: Sendable {
     private struct Step: Hashable, Sendable {
-        /// Nil for a step that the home has not seen.
+        /// Nil for a step that the coordinator has no estimate for.
         var seconds: Double?
         var isSpared = false
     }
 
-    /// Only steps take a slot: other operations count as no time.
+    /// Exec steps only; other operations take no slot and count as zero seconds.
     private var steps: [VertexID: Step] = [:]
     private var chains: [VertexID: Double] = [:]
-    /// Of the steps that no record has spared.
+    /// The total of the known run times of the steps that were not cached.
     private var knownSeconds = 0.0
     private var unseen = 0
 
-    /// Takes the times of the build's steps by their digests; those that it has already stay.
+    /// Adds the run times of the build's steps, by digest.
+    ///
+    /// Existing run times are kept.
     mutating func expect(_ seconds: [Digest: Double], of held: [VertexID], in live: [VertexID: LiveVertex]) {
         let learned = held.filter { seconds[$0.digest] != nil && steps[$0] == Step() }
         for id in learned { set(id, Step(seconds: seconds[id.digest])) }
-        // A build may make thousands of requests: each costs as much as it brings.
+        // A build may make thousands of requests, so each one only processes its new vertices.
         let vertices = held.filter { !learned.isEmpty || chains[$0] == nil }.compactMap { live[$0] }
-        // A vertex comes to the graph after its inputs.
+        // A vertex has a higher serial number than its inputs.
         for vertex in vertices.sorted(by: { $0.serial > $1.serial }) {
             if case .exec = vertex.vertex.operation.op, steps[vertex.id] == nil {
                 set(vertex.id, Step(seconds: seconds[vertex.id.digest], isSpared: vertex.isReported))
@@ -32,17 +34,17 @@ struct BuildForecast: Sendable {
         }
     }
 
-    /// The step need not run.
+    /// Records that the step does not need to run.
     mutating func spare(_ id: VertexID) { if steps[id] != nil { set(id, Step(isSpared: true)) } }
 
-    /// The step has run for so many seconds.
+    /// Records the step's actual run time.
     mutating func ran(_ id: VertexID, seconds: Double) {
         if steps[id] != nil { set(id, Step(seconds: DurationEstimate.clamped(seconds))) }
     }
 
     func outlook(of id: VertexID) -> DurationEstimate? {
         guard let step = steps[id] else { return nil }
-        // Few new steps are as long as their chains allow for: a queue expects a fifth of that.
+        // Few unknown steps are as long as the critical path assumes, so queues expect a fifth of that.
         return DurationEstimate(
             seconds: step.seconds ?? DurationEstimate.unseenSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
@@ -58,7 +60,8 @@ struct BuildForecast: Sendable {
 }
 
 extension Solver {
-    /// The outlook of a step for the build that needs it soonest; nil for other operations, and before `.expected`.
+    /// Returns a step's estimate for the build that needs it most urgently; nil for other operations, and before
+    /// `.expected`.
     package func outlook(of id: VertexID) -> DurationEstimate? {
         builds(of: id).compactMap { forecasts[$0]?.outlook(of: id) }.max { $0.urgency < $1.urgency }
     }

@@ -1,8 +1,8 @@
-/// How fast content comes from registries and caches outside the cluster: an exponentially weighted mean.
+/// Estimates the download rate from registries and remote caches, as an exponentially weighted moving average.
 package struct DownloadRate: Sendable {
-    /// Smaller downloads say more of the way to the server than of its rate.
+    /// Smaller downloads measure latency rather than throughput.
     package static let sampleBytesMin: Int64 = 1 << 20
-    /// Assumed before the first download: what is assumed of links between nodes.
+    /// The rate assumed before the first download, in bytes per second (about 1 Gbit/s).
     package static let assumed = 100_000_000.0
 
     /// The weight of the newest sample.
@@ -12,10 +12,10 @@ package struct DownloadRate: Sendable {
 
     package init() {}
 
-    /// What the next download is expected to have.
+    /// The expected rate of the next download.
     package var bytesPerSecond: Double { measured ?? Self.assumed }
 
-    /// Learns of a download and the time until its layers were unpacked.
+    /// Records a download; `seconds` includes unpacking its layers.
     package mutating func record(bytes: Int64, seconds: Double) {
         guard bytes >= Self.sampleBytesMin, seconds.isFinite, seconds > 0 else { return }
         let rate = Double(bytes) / seconds

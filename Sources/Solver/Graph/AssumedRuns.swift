@@ -1,15 +1,15 @@
 package import CacheMap
 package import LLB
 
-/// The runs that a cache hit derives from, for those steps above it that have no result in the live graph.
+/// The runs that a cache hit derives from, for those of its ancestors that have no result in the live graph.
 ///
-/// They keep each build on one run of every step (docs/dev/decisions/001-cache-invalidation.md). A hit spares the steps above
-/// it, so the solver notes which of their runs it relies on. A later hit that derives from other runs is a miss. If such a
-/// step is needed after all and gives another run, its dependents start over.
+/// They keep each build on one run of every step (docs/dev/decisions/001-cache-invalidation.md). A cache hit skips its
+/// ancestors, so the solver records which of their runs it relies on. A later hit that derives from other runs is a
+/// miss. If such an ancestor is needed after all and yields another run, its dependents start over.
 package struct AssumedRuns {
     private var runs: [(vertex: VertexID, id: Int64)] = []
 
-    /// Nil if the vertex cannot take the record, because its builds rely on other runs or it needs more than a key.
+    /// Fails if the vertex cannot use the record, because its builds rely on other runs or it needs more than a key.
     package init?(of record: FoundRecord, for id: VertexID, in solver: Solver) {
         guard let vertex = solver.live[id] else { return nil }
         if record.isKeyOnly {
@@ -25,7 +25,7 @@ package struct AssumedRuns {
         self.init(of: record.lineage, for: id, in: solver, replacing: replaced)
     }
 
-    /// Nil if the vertex cannot take a result of that lineage, because its builds rely on other runs.
+    /// Fails if the vertex cannot use a result of this lineage, because its builds rely on other runs.
     ///
     /// The results of the `replaced` ancestors are about to be replaced by those of the lineage (`LineageGraph`).
     package init?(of lineage: Lineage, for id: VertexID, in solver: Solver, replacing replaced: Set<VertexID> = []) {
@@ -50,17 +50,16 @@ package struct AssumedRuns {
         }
     }
 
-    /// Notes the runs in the live graph.
+    /// Records the runs in the live graph.
     func note(in live: inout [VertexID: LiveVertex]) {
         for run in runs { live[run.vertex]?.assumedRun = run.id }
     }
 }
 
 extension LiveVertex {
-    /// The lineages of its inputs: of those that its canonical key names by key, and of those that it names by
-    /// content.
+    /// Returns the lineage of the inputs that count by key (`inherited`), and of those that count by content (`reads`).
     ///
-    /// Only its alias, the definition key, depends on the runs of the latter.
+    /// Only the vertex's alias, its definition key, depends on the runs of the latter.
     func inputLineages(in live: [VertexID: LiveVertex]) -> (inherited: Lineage, reads: Lineage) {
         var (inherited, reads) = ([Lineage](), [Lineage]())
         for (edge, dependency) in zip(inputs, dependencies) {
@@ -76,7 +75,8 @@ extension LiveVertex {
 }
 
 extension Vertex {
-    /// What this operation adds to the lineage of its inputs; nil for sources, and for operations that only stack layers.
+    /// Returns the run that this operation adds to its inputs' lineage; nil for sources and for operations that only
+    /// stack layers.
     ///
     /// `time` is in Unix nanoseconds.
     package func run(of key: CacheKey, generation: Int64 = 0, endedAt time: Int64) -> Lineage.Run? {

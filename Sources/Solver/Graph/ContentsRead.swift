@@ -1,11 +1,11 @@
 package import OCI
 
-/// The digests of the files that the vertices of a build read, as far as the solver needed them.
+/// The content digests that the solver computed for the inputs of a build's vertices.
 package struct ContentsRead: Sendable {
     /// By vertex, then by input.
     package private(set) var digests: [Digest: [Int: Digest]] = [:]
 
-    /// Empty for a build that the solver does not hold.
+    /// Collects the digests; there are none if the solver does not hold the build.
     package init(by build: BuildID, in solver: Solver) {
         for id in solver.held[build] ?? [] {
             if let found = solver.live[id]?.contentDigests, !found.isEmpty { digests[id.digest] = found }

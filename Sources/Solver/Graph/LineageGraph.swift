@@ -3,23 +3,23 @@ internal import ClusterModel
 internal import LLB
 internal import OCI
 
-/// The trees that a result has grown from, read off its own layers.
+/// Infers the results of a vertex's ancestors from the layers of its result.
 ///
-/// A step adds one layer to its root file system. So a holder of its result also holds the result before it, and so on
-/// down the chain, also when all nodes with a record of those are gone. And two results show whether they have grown from
-/// the same result of a key.
+/// A step adds one layer to its root filesystem. A holder of its result therefore also holds the previous step's
+/// result, and so on, even if all nodes with a record of those are gone. The layers also show whether two results were
+/// built on the same result of a key.
 struct LineageGraph {
-    /// Nodes that are noted as holders of one result: a pull uses four, and some may go.
+    /// The maximum number of holders per result: a pull uses four, and some may be lost.
     private static let holdersMax = 8
 
-    /// Vertices above the result, with the trees that they have to be taken for, the nearest first.
+    /// The ancestors with their inferred results, the nearest first.
     private(set) var ancestors: [(id: VertexID, result: VertexResult)] = []
-    /// Whether it has grown from another result of some vertex than the one that the live graph has used.
+    /// Whether the result was built on another result of some ancestor than the one that the live graph has used.
     private(set) var contradicts = false
 
     init(of vertex: LiveVertex, with result: VertexResult, in live: [VertexID: LiveVertex]) {
         var (child, layers, lineage) = (vertex, result.outputs.first??.layers ?? [], result.lineage)
-        // Caches outside the cluster leave empty layers out: only those that a node has made can be counted.
+        // Remote caches omit empty layers, so only layers that a node produced can be counted.
         while let top = layers.popLast(), top.blob == nil, top.created != nil, !layers.isEmpty,
             let parent = child.grownFrom.flatMap({ live[$0] }), parent.vertex.madeOutputs == [0]
         {
@@ -47,15 +47,16 @@ struct LineageGraph {
 }
 
 extension VertexResult {
-    /// Whether both are the same result, wherever they are.
+    /// Whether both results have the same layers, regardless of their holders.
     func hasLayers(of other: VertexResult) -> Bool {
         outputs.elementsEqual(other.outputs) { ($0?.layers ?? []).elementsEqual($1?.layers ?? []) { $0.id == $1.id } }
     }
 }
 
 extension LiveVertex {
-    /// The vertex to whose first output this one adds exactly one layer, as its own first output; nil when it does more or
-    /// less, or when its key does not name that vertex.
+    /// The vertex to whose first output this one adds exactly one layer, as its own first output.
+    ///
+    /// Nil if it adds more or fewer layers, or if its key does not include that vertex's key.
     fileprivate var grownFrom: VertexID? {
         let index: Int64
         switch vertex.operation.op {
@@ -75,7 +76,7 @@ extension LiveVertex {
         return inputs[place].vertex
     }
 
-    /// Whether each action changes the tree of the one before, and nothing else reads that tree.
+    /// Whether each action modifies the output of the previous one, and nothing else reads those intermediate outputs.
     private func isOneLayer(_ file: Pb_FileOp) -> Bool {
         file.actions.enumerated().allSatisfy { number, action in
             let before = inputs.count + number - 1
@@ -86,7 +87,7 @@ extension LiveVertex {
         }
     }
 
-    /// Whether a build has its result, or another vertex than `child` has read it.
+    /// Whether a build has received its result, or a vertex other than `child` has read it.
     fileprivate func isUsed(besides child: VertexID, in live: [VertexID: LiveVertex]) -> Bool {
         !givenTo.isEmpty
             || consumers.contains { id in

@@ -3,37 +3,37 @@ internal import ClusterModel
 internal import LLB
 internal import OCI
 
-/// A vertex of the live graph with what is known of it so far.
+/// A vertex of the live graph, with its solver state.
 struct LiveVertex: Sendable {
-    /// How far the vertex has come.
+    /// The progress of a vertex.
     ///
-    /// A vertex only moves when somebody wants its key or its result.
+    /// A vertex only advances while its key or its result is wanted.
     enum State: Hashable, Sendable {
-        /// Nothing is known, or the keys of inputs are awaited.
+        /// Not started, or waiting for the keys of its inputs.
         case idle
         /// A source is being identified.
         case identifying
         case lookingUp(CacheKey)
-        /// The definition key missed; results of inputs that count by content are awaited.
+        /// The definition key missed; waiting for the results of the inputs that count by content.
         case awaitingContent
         case digesting
-        /// The canonical key is known and nobody has wanted more yet.
+        /// The canonical key is known, and the result is not wanted yet.
         case keyed
-        /// It must run; results of inputs are awaited.
+        /// The vertex must run; waiting for the results of its inputs.
         case awaitingInputs
-        /// An equal vertex runs, and its result will be this one's.
+        /// Waiting for the result of a running vertex with the same key.
         case awaitingTwin
-        /// It is with the placement or an executor; nil until it was placed.
+        /// Being placed (nil) or running on a node.
         case running(on: PeerID?)
         case done
         case failed(VertexFailure)
     }
 
-    /// A result of a cache that a run of the vertex was preferred to.
+    /// A remote cache hit that was passed over because running the vertex seemed faster.
     enum Fallback: Hashable, Sendable {
-        /// With what fetching it takes.
+        /// The hit is available and takes this long to fetch.
         case offered(seconds: Double)
-        /// The run has failed, or takes longer than that; in that case there is no failure.
+        /// The hit is being loaded, because the run failed or (nil) took longer than fetching.
         case loading(after: VertexFailure?)
     }
 
@@ -44,73 +44,75 @@ struct LiveVertex: Sendable {
     let ignoresCache: Bool
 
     var state = State.idle
-    /// Vertices that take an output of this one, in the order in which they came.
+    /// The vertices that use an output of this one, in insertion order.
     var consumers: [VertexID] = []
     var builds: [BuildID] = []
-    /// Equal vertices that wait for this one's result.
+    /// The vertices with the same key that wait for this one's result.
     var twins: [VertexID] = []
     var isKeyWanted = false
     var isResultWanted = false
-    /// Whether its result is wanted only to start its branch early; it may turn out that nothing needs it.
+    /// Whether the result is wanted only to start its branch early; it may turn out to be unneeded.
     var isSpeculative = false
     var definitionKey: CacheKey?
-    /// The canonical key: what consumers' keys are made of.
+    /// The canonical key, from which the consumers' keys are derived.
     var key: CacheKey?
     var contentDigests: [Int: Digest] = [:]
     var result: VertexResult?
-    /// While it has no result: the one that others were made of, with the nodes that hold it as a part of those.
+    /// While there is no result: the one on which other results were built, with the nodes that hold it as part of
+    /// those.
     var traced: VertexResult?
-    /// While it has no result: the id of the run that cache hits below it derive from.
+    /// While there is no result: the id of the run from which the cache hits of descendants derive.
     var assumedRun: Int64?
-    /// The runs whose files gave it its canonical key.
+    /// The runs whose files determined the canonical key.
     var reads = Lineage()
-    /// Whether it has to run, as its record has grown from another result of some key than the rest of its build.
+    /// Whether it must run, because its record was built on another result of some key than the rest of its build.
     var shunsRecords = false
-    /// Whether an input has another result than before, so that only the key of the content counts.
+    /// Whether an input's result has changed, so that only the content key may be looked up.
     var shunsDefinitionKey = false
-    /// Set once it was decided that the vertex runs.
+    /// Assigned when the vertex is first run.
     var segment: SegmentID?
-    /// Nodes that died with it, or gave it back.
+    /// The nodes that were lost while they had the vertex, or refused it.
     var excluded: [PeerID] = []
-    /// Why nodes gave it back.
+    /// The reasons why nodes refused it.
     var refusals: [Refusal] = []
-    /// Whether no node had all devices of the step, so that it runs without the optional ones.
+    /// Whether no node had all the step's devices, so that it runs without the optional ones.
     var hasSoughtDevices = false
-    /// Nodes that said that they hold its result and did not give it.
+    /// The holders that failed to deliver the result.
     var distrusted: [PeerID] = []
-    /// Times that it came to a result, and which one of each input it was given last: a late word of a lost input must not
-    /// cost the result that was made since.
+    /// The number of results so far, and the version of each input that it last used.
+    ///
+    /// A late report of a lost input must not discard a newer result.
     var resultsMade = 0
     var resultsRead: [Int] = []
-    /// Times that its result was there and could not be had.
+    /// The number of times that its holders failed to deliver the result.
     var resultsLost = 0
-    /// Whether it runs although a cache outside the cluster has a result: that one lacked an output, or comes later.
+    /// Whether it runs despite a remote cache hit, because the hit lacked an output or would be slower.
     var refusesOffers = false
-    /// What its own run has behind it, if that is sooner than the result of a cache.
+    /// The remote cache hit to fall back to if the run fails or is too slow.
     var fallback: Fallback?
-    /// Whether clients were told of its end.
+    /// Whether its completion was reported to clients.
     var isReported = false
-    /// Whether a build has asked for its result and has not got it.
+    /// Whether a build has requested its result and is still waiting.
     var isTarget = false
-    /// Builds that were given its result: they may come back for it until they end.
+    /// The builds that received the result; they may read it until they end.
     var givenTo: [BuildID] = []
-    /// Its place in the order in which vertices came.
+    /// The position in insertion order.
     let serial: Int
 
-    // What was found out before, so that an event costs as much as it changes and not as much as the vertex has inputs.
+    // Memoized progress, so that the cost of an event does not depend on the number of inputs.
 
-    /// So many inputs, from the first on, have keys.
+    /// The number of leading inputs whose keys are known.
     var inputsKeyed = 0
     var hasDemandedKeys = false
-    /// The last request when the branches below were begun, from above it.
+    /// The request count at which an ancestor last started the branches that descend from this vertex.
     var branchesBegun = 0
-    /// An input without a result, when the vertex was last looked at.
+    /// An input that had no result at the last check.
     var inputAwaited: Int?
 
-    /// Its traced result, if a node holds that and it need not be made anew.
+    /// The inferred result, if a node holds it and the vertex may use the cache.
     var rescued: VertexResult? { ignoresCache || traced?.holders.isEmpty != false ? nil : traced }
 
-    /// The vertex as it came to the graph, with its builds and consumers, and with what it knows of nodes.
+    /// The vertex in its initial state, keeping its builds, its consumers and its history with nodes.
     var unbegun: LiveVertex {
         var fresh = LiveVertex(
             id: id, vertex: vertex, inputs: inputs, dependencies: dependencies, ignoresCache: ignoresCache,
@@ -134,7 +136,7 @@ struct LiveVertex: Sendable {
         dependencies.contains { if case .content = $0 { true } else { false } }
     }
 
-    /// Whether a node that lacks an optional device gives the step back, as another one may have it.
+    /// Whether a node that lacks an optional device must refuse the step, because another node may have the device.
     var seeksDevices: Bool {
         guard !hasSoughtDevices, case .exec(let exec) = vertex.operation.op else { return false }
         return exec.cdiDevices.contains(where: \.optional)
@@ -144,10 +146,10 @@ struct LiveVertex: Sendable {
         if case .source = vertex.operation.op { true } else { false }
     }
 
-    /// Its inputs beside the primary one.
+    /// The inputs other than the primary one.
     var sideEdges: [LiveEdge] { inputs.filter { [primaryInput] in $0 != primaryInput } }
 
-    /// The input that the result grows from: the root file system, the base of a file op.
+    /// The input on which the result is built: the root filesystem, or the base of a file op.
     var primaryInput: LiveEdge? {
         let index: Int64? =
             switch vertex.operation.op {

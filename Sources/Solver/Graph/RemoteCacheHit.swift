@@ -1,22 +1,24 @@
 package import CacheMap
 
-/// A result that a cache outside the cluster has, and what it costs to fetch it or to run its step instead.
+/// A result in a remote cache, with the cost of fetching it and of running its step instead.
 package struct RemoteCacheHit: Hashable, Sendable {
-    /// Running has to save this much: estimates are not better, and a result that others have seen is worth something.
+    /// The minimum saving for which the step runs.
+    ///
+    /// Estimates are imprecise, and a result that others have used is preferable.
     package static let savingSecondsMin = 1.0
 
-    /// What reports call the cache.
+    /// The cache's name in build reports.
     package var place: String
-    /// Bytes of the layers that the step itself made, as far as they have to come.
+    /// The bytes to download of the layers that the step itself produced.
     ///
-    /// The layers below are needed to run it, too.
+    /// The layers below them are needed to run the step too.
     package var bytes: Int64
     package var bytesPerSecond: Double
-    /// What the step took before; nil when nobody here has seen it run.
+    /// The step's expected run time; nil if unknown.
     package var runSeconds: Double?
-    /// Inputs of the step whose results the same cache has.
+    /// The inputs whose results are in the same cache.
     package var offeredInputs: Set<LiveEdge>
-    /// The runs whose files the step read, if the cache was matched by their definitions and not by the files.
+    /// The runs whose files the step read, if the cache matched their definitions rather than the files.
     package var reads = Lineage()
 
     package init(
@@ -32,8 +34,8 @@ package struct RemoteCacheHit: Hashable, Sendable {
 
     package var fetchSeconds: Double { Double(max(0, bytes)) / max(1, bytesPerSecond) }
 
-    /// Whether the step is done before its result would be here.
+    /// Whether running the step is faster than fetching its result.
     ///
-    /// A step of unknown length is taken to be long: that is why somebody has cached it.
+    /// A step without an estimate is assumed to be long, since it was worth caching.
     package var isRunSooner: Bool { runSeconds.map { $0 + Self.savingSecondsMin < fetchSeconds } ?? false }
 }

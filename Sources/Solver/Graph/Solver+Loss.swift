@@ -3,10 +3,10 @@ internal import ClusterModel
 internal import LLB
 internal import OCI
 
-/// Nodes, inputs and executors that are gone.
+/// Recovery from lost nodes and lost results.
 extension Solver {
     mutating func lost(_ id: VertexID, on node: PeerID) {
-        // Word of an earlier try may come when the vertex runs elsewhere already.
+        // A report about an earlier attempt may arrive after the vertex was placed elsewhere.
         guard live[id]?.state == .running(on: node) else { return }
         exclude(node, from: id)
         guard let vertex = live[id], vertex.excluded.count - vertex.refusals.count < Self.executorsLostMax else {
@@ -26,7 +26,7 @@ extension Solver {
 
     mutating func nodeLost(_ node: PeerID) {
         segmentNodes = segmentNodes.filter { $0.value != node }
-        // Among hundreds of nodes most losses touch nothing here.
+        // Fast path: in a large cluster most losses affect no vertex here.
         let isTouched = live.values.indices.contains {
             live.values[$0].state == .running(on: node) || live.values[$0].traced?.holders.contains(node) == true
                 || live.values[$0].result?.holders.contains(node) == true
@@ -44,7 +44,7 @@ extension Solver {
     }
 
     mutating func inputLost(_ id: VertexID, _ input: Int) {
-        // The number may come from another node.
+        // The index comes from another node and may be invalid.
         guard let vertex = live[id], vertex.inputs.indices.contains(input) else { return }
         let edge = vertex.inputs[input]
         switch vertex.state {
@@ -64,7 +64,7 @@ extension Solver {
         }
     }
 
-    /// Its holders are there, as far as anybody knows, and do not give it: they are not believed a second time.
+    /// Discards a result that its live holders failed to deliver, and stops trusting those holders for it.
     private mutating func loseResult(of id: VertexID) {
         guard let vertex = live[id], vertex.state == .done else { return }
         precondition(
@@ -80,14 +80,16 @@ extension Solver {
         forgetResult(of: id)
     }
 
-    /// Its layers are gone everywhere: whoever still needs them makes them anew.
+    /// Discards a result that no node holds.
+    ///
+    /// Consumers that still need it cause it to be rebuilt.
     mutating func forgetResult(of id: VertexID) {
         guard live[id]?.state == .done else { return }
         restart(id)
         queue += live[id]?.consumers ?? []
     }
 
-    /// The vertex has another result than before: all that was made of the former one begins anew, with its keys.
+    /// Resets all descendants, including their keys, because the vertex's result has changed.
     mutating func forgetDescendants(of id: VertexID) {
         var (stack, seen) = (live[id]?.consumers ?? [], Set<VertexID>())
         while let next = stack.popLast() {
@@ -108,8 +110,8 @@ extension Solver {
 
     /// Applies invalidations to the live graph.
     ///
-    /// After a refresh, running builds keep the results that they have, and later builds do not share their vertices. After
-    /// a revocation, running builds make the results again.
+    /// After a refresh, running builds keep their results, and later builds do not share their vertices. After a
+    /// revocation, running builds rebuild the results.
     mutating func invalidated(_ invalidations: [Invalidation]) {
         let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
         guard live.values.contains(where: { $0.key.flatMap { byKey[$0] } != nil }) else { return }
@@ -124,7 +126,7 @@ extension Solver {
             forgetResult(of: id)
             live[id]?.traced = nil
             live[id]?.assumedRun = nil
-            // A step that ignores the cache must not find its run again under the key of its build.
+            // A step that ignores the cache must not find its old run under its per-build key.
             live[id]?.resultsLost = max(1, vertex.resultsLost)
             forgetDescendants(of: id)
         }
@@ -143,14 +145,14 @@ extension Solver {
         live[id]?.isReported = false
         let fresh: LiveVertex.State = vertex.ignoresCache ? .awaitingInputs : .keyed
         live[id]?.state = vertex.key == nil || vertex.isSource ? .idle : fresh
-        // Whoever waits for its key asked once and does not ask again.
+        // Consumers demand a key only once, so the vertex has to be queued again here.
         if vertex.key == nil { queue.append(id) }
         if targets.contains(where: { $0.edge.vertex == id }) { demandResult(id) }
     }
 }
 
 extension FoundRecord {
-    /// The record without holders that are not believed; nil when no other has it.
+    /// Returns the record without the given holders; nil if no holder is left.
     func without(_ distrusted: [PeerID]) -> FoundRecord? {
         guard !distrusted.isEmpty else { return self }
         var rest = self

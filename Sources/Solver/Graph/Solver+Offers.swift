@@ -3,12 +3,13 @@ internal import ClusterModel
 package import LLB
 package import OCI
 
-/// Results that a cache outside the cluster has.
+/// Remote cache hits.
 ///
-/// They cost a download, so nobody loads one before somebody wants it: a vertex whose result is offered has its key, and
-/// its inputs stay as they are. A step that is done before its result would be here runs.
+/// A hit costs a download, so it is only loaded when its result is wanted. Until then the vertex has its key and its
+/// inputs are not demanded. A step runs instead if that is faster than the download.
 extension Solver {
-    /// A spared vertex has no offer: there is nothing to load, and it runs if somebody wants its result all the same.
+    /// Handles a remote cache hit, or (nil) a skipped vertex, which has nothing to load and runs if its result is
+    /// wanted after all.
     mutating func offered(_ id: VertexID, _ key: CacheKey, _ offer: RemoteCacheHit?, reads: Lineage) {
         guard var vertex = live[id], vertex.state == .lookingUp(key) else { return }
         guard !vertex.refusesOffers else { return lookedUp(id, key, nil) }
@@ -22,7 +23,7 @@ extension Solver {
                 live[id]?.fallback = .offered(seconds: offer.fetchSeconds)
                 return lookedUp(id, key, nil)
             }
-            // It stays in this state until the load is over: `.lookedUp` then says what came of it.
+            // The state stays `lookingUp` until `.lookedUp` reports the outcome of the load.
             effects.append(.load(id, key: key))
             return
         }
@@ -38,9 +39,9 @@ extension Solver {
         wakeConsumers(of: id)
     }
 
-    /// Loads the result of a cache that a run was preferred to: the run has failed, and may have been the worse choice.
+    /// Loads the remote cache hit after the run that replaced it has failed.
     ///
-    /// - Returns: false when there is no such result.
+    /// - Returns: false if there is no such hit.
     mutating func fallsBack(_ id: VertexID, after failure: VertexFailure) -> Bool {
         guard let vertex = live[id], case .offered = vertex.fallback, !failure.isCancelled, let key = vertex.key else {
             return false
@@ -50,10 +51,10 @@ extension Solver {
         return true
     }
 
-    /// Ends a run that takes longer than fetching the result would have.
+    /// Cancels a run that takes longer than fetching its remote cache hit, and loads the hit.
     ///
-    /// Estimates go by a step's name, which says little of what it reads. So a wrong one costs as much as the download at
-    /// most.
+    /// Estimates are keyed by a step's name, which says little about its inputs. This limits the cost of a wrong
+    /// estimate to that of the download.
     mutating func overdue(_ id: VertexID) {
         guard let vertex = live[id], case .running = vertex.state, case .offered = vertex.fallback, let key = vertex.key
         else { return }
@@ -63,29 +64,29 @@ extension Solver {
 
     private mutating func loadInstead(_ id: VertexID, _ key: CacheKey, _ fallback: LiveVertex.Fallback) {
         live[id]?.fallback = fallback
-        // The result may lack an output that somebody wants later.
+        // The loaded result may lack an output that is wanted later.
         live[id]?.refusesOffers = false
         live[id]?.state = .lookingUp(key)
         effects.append(.load(id, key: key))
     }
 
-    /// Takes back a result that lacks an output which the operation makes, and lets the vertex run.
+    /// Discards a result that lacks one of the operation's outputs, and runs the vertex.
     ///
-    /// Caches outside keep each output by itself, and somebody may want another one later.
+    /// Remote caches store each output separately, so a loaded result may be incomplete.
     ///
-    /// - Returns: false when the operation has no such output.
+    /// - Returns: false if the operation has no such output.
     mutating func remakes(_ edge: LiveEdge) -> Bool {
         guard let vertex = live[edge.vertex], !vertex.refusesOffers, let result = vertex.result,
             result.tree(of: edge) == nil, vertex.vertex.madeOutputs.contains(edge.output)
         else { return false }
         live[edge.vertex]?.refusesOffers = true
         forgetResult(of: edge.vertex)
-        // The outputs that it had are not lost.
+        // The discarded result must not be inferred again.
         live[edge.vertex]?.traced = nil
         return true
     }
 
-    /// A vertex as it stands, for those who look at a build's graph from outside.
+    /// A read-only snapshot of a live vertex, for cache import and export.
     package struct View: Sendable {
         package let id: VertexID
         package let vertex: Vertex
@@ -93,18 +94,18 @@ extension Solver {
         /// The canonical key; nil while it is unknown.
         package let key: CacheKey?
         package var result: VertexResult?
-        /// Outputs that a build asks for, or that other vertices take.
+        /// The outputs that a build requested or that other vertices use.
         package var wantedOutputs: Set<Int>
         /// Whether a build waits for it.
         package let isTarget: Bool
         /// Whether its result is wanted only to start its branch early.
         package let isSpeculative: Bool
-        /// Whether its definition key is canonical although it reads files, because a remote cache matched that.
+        /// Whether its definition key is canonical although it reads files, because a remote cache matched that key.
         package let isKeyedByDefinition: Bool
-        /// Builds that have it in their graphs.
+        /// The builds whose graphs contain it.
         package let builds: [BuildID]
 
-        /// The tree of one output, if it is known.
+        /// Returns the snapshot of one output, if it is known.
         package func tree(output: Int) -> Assignment.Input? {
             guard let result, result.outputs.indices.contains(output), let chain = result.outputs[output] else {
                 return nil
@@ -115,9 +116,11 @@ extension Solver {
 }
 
 extension LiveVertex {
-    /// Whether the vertex is known by content, though not to caches outside, and all of that is there.
+    /// Whether the content key is still unknown but can be computed now, because all inputs that it needs are
+    /// available.
     ///
-    /// What was made of it has keys that come from that content: the offer is there once more when it has missed, too.
+    /// The descendants' keys derive from the content key. If that key misses too, the remote cache hit is reported
+    /// again.
     fileprivate func mayHaveContentKey(in live: [VertexID: LiveVertex]) -> Bool {
         guard key == nil, dependsOnContent else { return false }
         return zip(inputs, dependencies).allSatisfy { edge, dependency in
@@ -125,8 +128,8 @@ extension LiveVertex {
         }
     }
 
-    /// Whether running the step takes nothing more than the step: what it reads is there, and what its result grows from
-    /// would have to come with the offered result as well.
+    /// Whether the step can run without extra work: the inputs that it reads are available, and its base would have to
+    /// be fetched for the hit too.
     fileprivate func mayRun(insteadOf offer: RemoteCacheHit, in live: [VertexID: LiveVertex]) -> Bool {
         switch vertex.operation.op {
         case .exec, .file: break
@@ -147,9 +150,9 @@ extension LiveEdge {
 }
 
 extension Solver.View {
-    /// The vertex and all that it is made of, inputs before those that take them.
+    /// Returns the vertex and its ancestors in topological order.
     ///
-    /// What the vertices in `known` are made of is left out, unless they have another key by now.
+    /// The ancestors of the vertices in `known` are omitted, unless their key has changed.
     package static func lineage(
         of id: VertexID, in solver: Solver, beyond known: [VertexID: CacheKey] = [:]
     ) -> [Solver.View] {
@@ -161,12 +164,12 @@ extension Solver.View {
                 if key == nil || key != solver.live[input.vertex]?.key { stack.append(input.vertex) }
             }
         }
-        // A vertex comes to the graph after its inputs.
+        // A vertex has a higher serial number than its inputs.
         return seen.compactMap { solver.live[$0] }.sorted { $0.serial < $1.serial }.map { Self($0, in: solver) }
     }
 
-    /// Whether a hit would spare other steps: the vertex is a target, starts a branch early, or looks up its definition key
-    /// and reads their files.
+    /// Whether a cache hit would skip other steps: the vertex is a target, starts a branch early, or looks up its
+    /// definition key and reads their files.
     package static func mightSpareSteps(_ id: VertexID, in solver: Solver) -> Bool {
         guard let vertex = solver.live[id], !vertex.isSource else { return false }
         return vertex.isTarget || vertex.isSpeculative
@@ -176,12 +179,12 @@ extension Solver.View {
                 }
     }
 
-    /// The lineage of a vertex that a build holds; empty when it holds none of that digest.
+    /// Returns the lineage of a build's vertex; empty if the build has no vertex with this digest.
     package static func lineage(of digest: Digest, for build: BuildID, in solver: Solver) -> [Solver.View] {
         solver.held[build]?.last { $0.digest == digest }.map { lineage(of: $0, in: solver) } ?? []
     }
 
-    /// All vertices of the builds that have this one, inputs before those that take them.
+    /// Returns all vertices of the builds that contain this one, in topological order.
     package static func surroundings(of id: VertexID, in solver: Solver) -> [Solver.View] {
         let held = Set((solver.live[id]?.builds ?? []).flatMap { solver.held[$0] ?? [] })
         return held.compactMap { solver.live[$0] }.sorted { $0.serial < $1.serial }.map { Self($0, in: solver) }
@@ -204,7 +207,7 @@ extension Solver.View {
 }
 
 extension Vertex {
-    /// Indices of the outputs that the operation gives a tree.
+    /// The indices of the outputs that the operation produces.
     package var madeOutputs: Set<Int> {
         switch operation.op {
         case .exec(let exec):
@@ -215,7 +218,9 @@ extension Vertex {
         }
     }
 
-    /// Whether nothing that the operation makes is missing: only such a result may be recorded.
+    /// Whether the result has all the operation's outputs.
+    ///
+    /// Only such a result may be recorded.
     package func isWhole(_ result: VertexResult) -> Bool {
         madeOutputs.allSatisfy { result.outputs.indices.contains($0) && result.outputs[$0] != nil }
     }

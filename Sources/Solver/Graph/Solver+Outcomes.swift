@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import LLB
 internal import OCI
 
-/// What became of look-ups and runs.
+/// The outcomes of cache lookups and runs.
 extension Solver {
     mutating func sourceKeyed(_ id: VertexID, _ key: CacheKey, _ result: VertexResult?) {
         guard live[id]?.state == .identifying else { return }
@@ -48,13 +48,13 @@ extension Solver {
         if mayHitByContent { startBranches(below: id) }
     }
 
-    /// Demands the inputs of a vertex that missed by definition, and of everything wanted that waits for its key.
+    /// Demands the inputs of a vertex whose definition key missed, and of all wanted vertices that wait for its key.
     ///
-    /// Keys below are made of keys above: an input that never ran makes every key below it miss, so it has to run
-    /// whatever the content of the others turns out to be; one that did run costs a look-up. Without this, the branches
-    /// of a build would run one after the other, each waiting for the content of the one before.
+    /// A key derives from the keys of the inputs. An input that has never run makes all its descendants miss, so it
+    /// must run whatever the other inputs contain; an input that has run only costs a lookup. Without this, the
+    /// branches of a build would run one after another, each waiting for the content of the previous one.
     mutating func startBranches(below id: VertexID) {
-        // All below was looked at from above, and nothing between there and here is an input of it.
+        // An ancestor has already started all descendants, and no vertex between it and this one is an input of theirs.
         if live[id]?.branchesBegun == requestCount {
             for input in live[id]?.inputs ?? [] { demandResult(input.vertex, speculatively: true) }
             return
@@ -83,16 +83,16 @@ extension Solver {
         guard case .running = live[id]?.state else { return }
         if let segment = live[id]?.segment {
             switch outcome {
-            // The rest of the segment follows its root file system.
+            // The rest of the segment follows its root filesystem.
             case .executed(let node), .merged(let node), .cached(let node): segmentNodes[segment] = node
             }
         }
         settle(id, result, outcome)
     }
 
-    /// The result that the vertex takes when it is given this one, so that its builds have one result of each key.
+    /// Returns the result that the vertex adopts for `given`, so that its builds use one result per key.
     ///
-    /// - Returns: nil when the result has grown from another one than its builds have used; the vertex runs then.
+    /// - Returns: nil if `given` was built on another result than its builds have used; the vertex then runs.
     private mutating func reconciled(_ given: VertexResult, for vertex: LiveVertex) -> VertexResult? {
         let differs = vertex.traced.map { !$0.hasLayers(of: given) } ?? false
         var result = differs && !vertex.shunsRecords ? vertex.rescued ?? given : given
@@ -118,7 +118,7 @@ extension Solver {
         return result
     }
 
-    /// The vertex has its result: tell its consumers, its builds and the clients.
+    /// Stores the vertex's result, and notifies its consumers, builds and clients.
     mutating func settle(_ id: VertexID, _ result: VertexResult, _ outcome: VertexOutcome?) {
         precondition(live[id] != nil && live[id]?.result == nil, "\(id.digest) is gone, or has a result already")
         precondition(live[id]?.key != nil, "\(id.digest) has a result and no key")
@@ -135,7 +135,7 @@ extension Solver {
         fulfil(id)
     }
 
-    /// Vertices above that nobody needed for this result.
+    /// Returns the ancestors that were not needed for this result, and marks them as reported.
     mutating func unreportedAncestors(of id: VertexID) -> [VertexID] {
         var found: [VertexID] = []
         var stack = live[id]?.inputs.map(\.vertex) ?? []

@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import LLB
 internal import OCI
 
-/// One vertex, one step further: keys, look-ups, content, run.
+/// Advances a vertex through its states: keys, cache lookups, content digests and the run.
 extension Solver {
     mutating func demandKey(_ id: VertexID) {
         guard live[id]?.isKeyWanted == false, live[id]?.key == nil else { return }
@@ -66,9 +66,9 @@ extension Solver {
         }
     }
 
-    /// No record can spare a wanted vertex that ignores the cache its inputs: they begin at once, side by side.
+    /// Demands all inputs of a wanted vertex that ignores the cache, since no cache hit can make them unnecessary.
     ///
-    /// Without this, each branch of the build would wait for the key that the content of the one before gives.
+    /// Without this, each branch of the build would wait for the content key of the previous one.
     private mutating func demandInputsOfUncached(_ vertex: LiveVertex) {
         guard vertex.ignoresCache, vertex.isResultWanted else { return }
         for input in vertex.inputs { demandResult(input.vertex) }
@@ -80,12 +80,13 @@ extension Solver {
         effects.append(.lookUp(id, key: key))
     }
 
-    /// The terms of the definition key; nil while an input's key is not known, which is demanded then.
+    /// Returns the terms of the definition key, or demands the missing input keys and returns nil.
     ///
-    /// Keys stay known: each input is passed once, however often the vertex is woken.
+    /// Each input is checked once, however often the vertex is woken.
     mutating func definitionTerms(of vertex: LiveVertex) -> [CacheKeyDerivation.InputTerm]? {
         var known = vertex.inputsKeyed
-        // Nothing is looked up below a step that ignores the cache until that has run: older results derive from older runs.
+        // Descendants of a step that ignores the cache are not looked up until it has run, because existing records
+        // derive from older runs.
         let mustRun = { (input: LiveVertex?) in
             !vertex.ignoresCache && input?.ignoresCache == true && input?.result == nil
         }
@@ -177,7 +178,7 @@ extension Solver {
             }
             guard let input = available(edge) else {
                 demandResult(edge.vertex)
-                // The last one: results come in the order of the inputs, more or less.
+                // Keep the last one, because results tend to arrive in input order.
                 live[vertex.id]?.inputAwaited = index
                 continue
             }
@@ -207,7 +208,7 @@ extension Solver {
         if case .offered(let seconds) = vertex.fallback { effects.append(.limit(vertex.id, seconds: seconds)) }
     }
 
-    /// Remembers which results of its inputs a vertex is given.
+    /// Records the versions of the input results that a vertex uses.
     private mutating func noteInputs(of vertex: LiveVertex) {
         let read = vertex.inputs.map { live[$0.vertex]?.resultsMade ?? 0 }
         live[vertex.id]?.resultsRead = read

@@ -1,9 +1,9 @@
 package import ClusterModel
 
-/// A node's word that it could not do a vertex, where another one may.
+/// A failure of a vertex that is, or may be, caused by its node, so that another node is tried.
 package struct Refusal: Hashable, Sendable {
     package var node: PeerID
-    /// The node's name, for people.
+    /// The node's name, for error messages.
     package var name: String
     package var failure: VertexFailure
 
@@ -17,15 +17,19 @@ package struct Refusal: Hashable, Sendable {
     fileprivate var isOfDevice: Bool { failure.blame == .node(.device) }
 }
 
-/// Vertices that nodes gave back.
+/// Vertices that nodes refused.
 extension Solver {
-    /// Nodes that may fail a vertex for reasons that nobody can tell from its own; then it counts as its own.
+    /// After this many failures with an unclear cause, the vertex itself is considered at fault.
     package static let unclearFailuresMax = 2
-    /// Nodes that may give a vertex back because of themselves: more are not worth the wait.
+    /// The number of nodes that may refuse a vertex; further attempts are not worth the wait.
     package static let refusalsMax = 8
-    /// Nodes whose disks a vertex may fill: each loses its cache over it.
+    /// The number of nodes whose disks a vertex may fill.
+    ///
+    /// Each of them evicts its cache in the attempt.
     package static let disksFilledMax = 3
-    /// Nodes that may give it back as they lack a device or root: the one that has it may be the last one asked.
+    /// The number of nodes that may refuse a vertex for lack of a device or of root.
+    ///
+    /// The node that has it may be the last one tried.
     package static let devicesSoughtMax = 256
 
     mutating func refused(_ id: VertexID, _ refusal: Refusal) {
@@ -54,7 +58,7 @@ extension Solver {
             if let reason { failure.message = vertex.refusals.isEmpty ? reason : "\(failure.message); \(reason)" }
             return fail(id, failure)
         }
-        // No node has all devices: the step runs without those that it can do without.
+        // No node has all the devices: run the step without the optional ones.
         live[id]?.hasSoughtDevices = true
         live[id]?.refusals.removeAll(where: \.isOfDevice)
         live[id]?.excluded.removeAll(where: lacking.contains)
@@ -64,7 +68,7 @@ extension Solver {
 }
 
 extension [Refusal] {
-    /// The first reason, with the nodes that had one and what is missing there.
+    /// The first failure, extended with the nodes that refused and what each lacks.
     fileprivate var failure: VertexFailure {
         guard var failure = first?.failure else {
             return VertexFailure("no node is left to run the step; look at the logs of those that had it")

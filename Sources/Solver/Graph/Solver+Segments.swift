@@ -2,7 +2,7 @@ package import ClusterModel
 internal import LLB
 
 extension Solver {
-    /// The segment that a vertex goes on with: that of the vertex whose result it grows from, if nobody else takes it.
+    /// Returns the segment of the vertex's primary input, if the vertex is that input's only consumer.
     func segmentToJoin(_ vertex: LiveVertex) -> SegmentID? {
         guard let primary = vertex.primaryInput, let parent = live[primary.vertex], parent.consumers == [vertex.id]
         else {
@@ -11,10 +11,12 @@ extension Solver {
         return parent.segment
     }
 
-    /// Vertices of a segment that placement and early pulls look ahead: what is behind them is minutes away.
+    /// The number of vertices that placement and prefetching look ahead; later ones are minutes away.
     private static let vertexesAheadMax = 64
 
-    /// The next vertices of the segment from `id` on: each the only consumer of the one before, and grown from it.
+    /// Returns the segment's vertices from `id` on.
+    ///
+    /// Each is the only consumer of the previous one, which is its primary input.
     func restOfSegment(from id: VertexID) -> [VertexID] {
         var run = [id]
         var current = id
@@ -28,10 +30,10 @@ extension Solver {
         return run
     }
 
-    /// A tree that a vertex will read, and what of it; without selections it is all.
+    /// An input snapshot and the parts of it that a vertex reads; nil selections mean all of it.
     package typealias Reading = (input: Assignment.Input, selections: [ContentSelection]?)
 
-    /// The results that a vertex reads beside its primary input and that exist.
+    /// Returns the available inputs of a vertex other than its primary input.
     package func sideReadings(of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }) -> [Reading] {
         guard let vertex = live[id] else { return [] }
         let reads = InputDependency.reads(of: vertex.vertex.operation, inputs: vertex.inputs.count)
@@ -44,7 +46,7 @@ extension Solver {
         }
     }
 
-    /// Where the result of `id` will be read once what runs there now is over: it may come early.
+    /// Returns the nodes that will read the result of `id` after their current step, and may prefetch it.
     package func awaitedReadings(of id: VertexID) -> [(node: PeerID, reading: Reading)] {
         (live[id]?.consumers ?? []).flatMap { consumer in
             guard let node = nodeRunningBefore(consumer, otherThan: id) else { return [(PeerID, Reading)]() }
@@ -52,7 +54,7 @@ extension Solver {
         }
     }
 
-    /// The node that runs a vertex from which this one grows without a branch.
+    /// Returns the node that is running an earlier vertex of this one's segment.
     private func nodeRunningBefore(_ id: VertexID, otherThan side: VertexID) -> PeerID? {
         var current = id
         for _ in 0..<Self.vertexesAheadMax {
@@ -66,8 +68,8 @@ extension Solver {
         return nil
     }
 
-    /// Results that somebody will come for: inputs of vertices that are wanted and not done, the ends of graphs, and what
-    /// builds that are not over were given.
+    /// The results that must be kept: inputs of wanted, unfinished vertices, the ends of graphs, and results delivered
+    /// to running builds.
     package var awaitedResults: [VertexResult] {
         order.compactMap { id in
             guard let vertex = live[id], let result = vertex.result else { return nil }

@@ -1,13 +1,13 @@
 internal import CacheMap
 internal import ClusterModel
 
-/// Vertices that ignore the cache and are equal by key, though not by digest.
+/// Deduplicates vertices that ignore the cache and have the same key but different digests.
 ///
-/// So are the steps that two targets share when each copies further files of one directory: the directory is another
-/// source then, with equal content where the step reads it. Records and claims bring such steps together as a rule; those
-/// that ignore the cache have neither.
+/// This happens when two targets share a step and each copies other files of one directory: the directory is then two
+/// sources, with equal content where the step reads it. Records and claims normally deduplicate such steps, but steps
+/// that ignore the cache use neither.
 extension Solver {
-    /// Whether an equal vertex of a live build has run or runs, so that its one result is this one's too.
+    /// Merges the vertex with a duplicate that has run or is running; returns false if there is none.
     mutating func takesResultOfTwin(_ vertex: LiveVertex, _ key: CacheKey) -> Bool {
         guard vertex.ignoresCache else { return false }
         if let id = uncachedRuns[key] { precondition(live[id] != nil, "\(id.digest) is gone and stands for \(key)") }
@@ -32,7 +32,7 @@ extension Solver {
         return true
     }
 
-    /// Keeps a vertex, and what it would need to run once more, as long as the build lives.
+    /// Keeps a vertex, and the ancestors that it would need to run again, until the build ends.
     private mutating func hold(_ id: VertexID, for build: BuildID) {
         var stack = [id]
         while let next = stack.popLast() {
@@ -43,7 +43,7 @@ extension Solver {
         }
     }
 
-    /// The vertex has its result: those that wait for it take it.
+    /// Wakes the duplicates that wait for this vertex's result.
     mutating func wakeTwins(of id: VertexID) {
         for twin in live[id]?.twins ?? [] where live[twin]?.state == .awaitingTwin {
             live[twin]?.state = .awaitingInputs
@@ -52,7 +52,7 @@ extension Solver {
         live[id]?.twins = []
     }
 
-    /// The vertex failed: it would fail for those that wait for it too.
+    /// Fails the duplicates that wait for this vertex, because they would fail in the same way.
     mutating func failTwins(of id: VertexID, _ failure: VertexFailure) {
         let twins = live[id]?.twins ?? []
         live[id]?.twins = []

@@ -3,79 +3,85 @@ package import ClusterModel
 package import LLB
 package import OCI
 
-/// What the solver is told.
+/// An input of the solver.
 package enum SolverEvent: Sendable {
-    /// A build wants these edges of a graph. Local sources that name no session belong to `session`.
+    /// A build requests these edges of a graph.
+    ///
+    /// Local sources that name no session belong to `session`.
     case requested(build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge])
-    /// The times that the home expects of the build's steps, in seconds, as far as it knows them.
+    /// The known run times of the build's steps, in seconds.
     case expected(build: BuildID, [Digest: Double])
-    /// A step has run for so many seconds.
+    /// A step ran for this many seconds.
     case timed(VertexID, seconds: Double)
-    /// A build is over or cancelled: what only it wanted is dropped.
+    /// A build has ended or was cancelled; the vertices that only it needed are dropped.
     case released(build: BuildID)
     /// A source was identified; local directories come with their result.
     case sourceKeyed(VertexID, CacheKey, result: VertexResult?)
     case lookedUp(VertexID, key: CacheKey, record: FoundRecord?)
-    /// No node has the record; a cache outside the cluster has the result.
+    /// No node has the record, but a remote cache has the result.
     case offered(VertexID, key: CacheKey, RemoteCacheHit)
-    /// Nobody has the result; caches outside the cluster have all that is made of it.
+    /// The result is in no cache, but remote caches have the results of all its consumers.
     ///
-    /// `reads` as in `RemoteCacheHit`.
+    /// For `reads`, see `RemoteCacheHit.reads`.
     case spared(VertexID, key: CacheKey, reads: Lineage = Lineage())
     /// These keys were refreshed or revoked, here or at another node.
     case invalidated([Invalidation])
     case contentDigested(VertexID, input: Int, Digest)
-    /// The vertex was given to a node.
+    /// The vertex was placed on a node.
     case placed(VertexID, on: PeerID)
     case finished(VertexID, VertexResult, VertexOutcome)
-    /// By itself: it would fail anywhere.
+    /// The vertex itself failed; it would fail on any node.
     case failed(VertexID, VertexFailure)
-    /// The time of a `.limit` is over.
+    /// The timeout of a `.startTimeout` effect has expired.
     case overdue(VertexID)
-    /// The node that had the vertex is gone; it runs elsewhere.
+    /// The vertex's node was lost; the vertex is placed again.
     case lost(VertexID, on: PeerID)
-    /// The node that had the vertex failed it for a reason that is not, or may not be, the vertex's own.
+    /// The vertex failed for a reason that is, or may be, its node's fault.
     case refused(VertexID, Refusal)
     /// No node is left that could run the vertex; `reason` names the requirements that nodes do not meet, if any.
     case unplaceable(VertexID, reason: String? = nil)
-    /// Results that only this node held are gone.
+    /// A node was lost, with the results that only it held.
     case nodeLost(PeerID)
-    /// An input's layers cannot be had from any of its holders.
+    /// No holder delivers the layers of an input.
     case inputLost(VertexID, input: Int)
-    /// The layers of a result that a build has cannot be had from any of its holders: who asks again gets it anew.
+    /// No holder delivers the layers of a build's result; it is rebuilt when it is requested again.
     case resultLost(build: BuildID, Edge)
 }
 
-/// What the solver wants done, in the order in which it must happen.
+/// An action for the solver's shell.
+///
+/// Effects must be carried out in order.
 package enum SolverEffect: Hashable, Sendable {
-    /// Identify a source: resolve a reference, sync a directory.
+    /// Identify a source: resolve a reference or sync a directory.
     case keySource(VertexID)
-    /// Look the key up here, then at peers.
+    /// Look up the key locally, then at peers.
     case lookUp(VertexID, key: CacheKey)
-    /// It was decided whether an offered result is loaded, or its step runs: show the client why.
+    /// Report the estimates by which a remote cache hit was compared with running its step.
     case weighed(VertexID, RemoteCacheHit)
-    /// Load the offered result; `.lookedUp` says what came of it.
+    /// Load the remote cache hit, and reply with `.lookedUp`.
     case load(VertexID, key: CacheKey)
-    /// A run has failed that was to be sooner than an offered result: that one is loaded now, which the client is told.
+    /// Warn the client that a run failed and that the remote cache hit is loaded instead.
     case fellBack(VertexID, VertexFailure)
-    /// Digest what an op reads of an input.
+    /// Compute the content digest of the parts of an input that the op reads.
     case digestContent(VertexID, input: Int, Assignment.Input, [ContentSelection])
-    /// Place and run.
+    /// Place the vertex and run it.
     case run(Assignment)
-    /// Say when a run has taken so long; it may be over by then.
+    /// Send `.overdue` after this many seconds, even if the run has ended.
     case limit(VertexID, seconds: Double)
-    /// Nobody wants the vertex's run any more: stop it.
+    /// Cancel the work on a vertex that is no longer wanted.
     case cancel(VertexID)
-    /// The record is found under this key too, as long as its `reads` are valid.
+    /// Store an alias of the record, valid as long as its `reads` are.
     case alias(CacheKey, FoundRecord)
-    /// A build has come to a vertex that others have: show it what the vertex has shown so far.
+    /// A build joined an existing vertex: replay the vertex's progress to it.
     case joined(VertexID, build: BuildID)
-    /// A vertex waits for an equal one: it shows what that one shows.
+    /// A vertex waits for a duplicate: relay the duplicate's progress.
     case follows(VertexID, twin: VertexID)
-    /// A vertex came to its result; `ancestors` were not needed for it, so they count as cached.
+    /// A vertex has its result.
+    ///
+    /// Its `ancestors` were not needed, so they are reported as cached.
     case completed(VertexID, VertexOutcome, ancestors: [VertexID])
     case vertexFailed(VertexID, VertexFailure)
-    /// An edge that a build asked for is there.
+    /// An edge that a build requested is available.
     case fulfilled(build: BuildID, Edge, Assignment.Input)
     case buildFailed(build: BuildID, VertexID, VertexFailure)
 }

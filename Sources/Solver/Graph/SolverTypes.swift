@@ -2,11 +2,15 @@ package import CacheMap
 package import ClusterModel
 package import OCI
 
-/// Which live vertex: equal for equal work of different builds, apart where a build must not share.
+/// Identifies a live vertex.
+///
+/// Equal work of different builds has the same id, unless the builds must not share it.
 package struct VertexID: Hashable, Sendable {
     package var digest: Digest
-    /// Empty for work that may be shared with everybody; else what it is bound to, in lines: builds that ignore the
-    /// cache, sessions whose local files it reads.
+    /// The scopes to which the vertex is restricted, one per line, such as a session whose local files it reads or
+    /// builds that ignore the cache.
+    ///
+    /// Empty if all builds may share it.
     package var salt: String
 
     package init(digest: Digest, salt: String = "") {
@@ -25,20 +29,20 @@ package struct LiveEdge: Hashable, Sendable {
         self.output = output
     }
 
-    /// What a build hears whose graph names an output that the operation does not have.
+    /// The failure for a graph that names an output which the operation does not have.
     var missing: VertexFailure { VertexFailure("invalid LLB: op \(vertex.digest) has no output \(output)") }
 }
 
 /// The client-chosen reference of a build.
 package typealias BuildID = String
 
-/// What a vertex came to.
+/// The result of a vertex.
 package struct VertexResult: Hashable, Sendable {
-    /// One tree an output; nil where the op has no such output.
+    /// One snapshot per output; nil where the op has no such output.
     package var outputs: [LayerChain?]
-    /// Nodes known to have all layers; the first one is asked first.
+    /// The nodes known to have all layers, in order of preference.
     package var holders: [PeerID]
-    /// The runs that it derives from.
+    /// The runs from which the result derives.
     package var lineage: Lineage
 
     package init(outputs: [LayerChain?], holders: [PeerID], lineage: Lineage = Lineage()) {
@@ -47,15 +51,17 @@ package struct VertexResult: Hashable, Sendable {
         self.lineage = lineage
     }
 
-    /// The tree at an edge that leads out of this vertex; nil when there is none.
+    /// Returns the snapshot of an outgoing edge; nil if there is none.
     func tree(of edge: LiveEdge) -> LayerChain? { outputs.indices.contains(edge.output) ? outputs[edge.output] : nil }
 }
 
-/// A record that a look-up confirmed.
+/// A cache record that a lookup has confirmed.
 package struct FoundRecord: Hashable, Sendable {
     package var canonicalKey: CacheKey
     package var result: VertexResult
-    /// For a record under an alias: the runs whose files the step read, and for which alone the alias is valid.
+    /// For an alias: the runs whose files the step read.
+    ///
+    /// The alias is only valid for these.
     package var reads: Lineage
 
     package init(canonicalKey: CacheKey, result: VertexResult, reads: Lineage = Lineage()) {
@@ -71,24 +77,24 @@ package struct FoundRecord: Hashable, Sendable {
         self.init(canonicalKey: key, result: VertexResult(outputs: [nil], holders: [], lineage: lineage))
     }
 
-    /// Whether it only says that the key is the canonical one of its step.
+    /// Whether the record has no result, and only states that the key is its step's canonical one.
     package var isKeyOnly: Bool { result.outputs == [nil] }
 
     /// All runs that the hit relies on.
     package var lineage: Lineage { Lineage(merging: [result.lineage, reads]) }
 }
 
-/// How a vertex came to its result.
+/// The way in which a vertex obtained its result.
 package enum VertexOutcome: Hashable, Sendable {
     /// It ran on that node.
     case executed(on: PeerID)
-    /// Its record was here, or with that peer.
+    /// A cache hit at that node.
     case cached(at: PeerID)
-    /// It was already running, or had just run, on that node for somebody else.
+    /// It was already running, or had just run, on that node for another requester.
     case merged(with: PeerID)
 }
 
-/// A maximal run of vertices in which each has one consumer: what is placed as one.
+/// Identifies a segment: a maximal chain of vertices with one consumer each, which is placed as a unit.
 package struct SegmentID: Hashable, Sendable, Comparable {
     package var number: Int
 
@@ -97,33 +103,33 @@ package struct SegmentID: Hashable, Sendable, Comparable {
     package static func < (left: SegmentID, right: SegmentID) -> Bool { left.number < right.number }
 }
 
-/// A vertex whose inputs are there, to be placed and run.
+/// A vertex whose inputs are available, ready to be placed and run.
 package struct Assignment: Hashable, Sendable {
     package var vertex: VertexID
     package var segment: SegmentID
     /// The key that is claimed and recorded.
     package var key: CacheKey
-    /// Further keys under which the record is found: the definition key of a vertex that is keyed by content.
+    /// Further keys of the record: the definition key of a vertex that is keyed by content.
     package var aliases: [CacheKey]
     package var inputs: [Input]
     /// The node that runs this segment, once its first vertex was placed.
     package var node: PeerID?
-    /// Nodes that failed this vertex by dying, or gave it back.
+    /// The nodes that were lost while they had this vertex, or refused it.
     package var excluded: [PeerID]
-    /// The vertices of the segment from this one on, for the estimate of run time.
+    /// The segment's vertices from this one on, for estimating their run time.
     package var rest: [VertexID]
-    /// Results that later vertices of the segment need and that exist already: they count as bytes to pull.
+    /// The available inputs of the segment's later vertices, which count as bytes to pull.
     package var sideInputs: [Input]
     /// Run even if a record exists.
     package var ignoresCache: Bool
-    /// Whether a node that lacks an optional device is to give the vertex back.
+    /// Whether a node that lacks an optional device must refuse the vertex.
     package var seeksDevices: Bool
     /// The runs that the result will derive from, besides its own.
     package var lineage = Lineage()
     /// The runs that the aliases rely on (`FoundRecord.reads`).
     package var reads = Lineage()
 
-    /// A tree that has to be on the executor.
+    /// An input snapshot that the executor needs, with its holders.
     package struct Input: Hashable, Sendable {
         package var chain: LayerChain
         package var holders: [PeerID]
@@ -135,18 +141,18 @@ package struct Assignment: Hashable, Sendable {
     }
 }
 
-/// Why a vertex has no result.
+/// The failure of a vertex.
 package struct VertexFailure: Error, Hashable, Sendable, CustomStringConvertible {
     package var message: String
     package var exitCode: Int32?
     package var isCancelled: Bool
-    /// Only what is the work's own fault fails a build at once; the rest is tried elsewhere.
+    /// Only a failure of the work itself fails the build at once; others are retried on another node.
     package var blame: FailureCause
     /// The input whose content could not be read, if the vertex failed for that before it ran.
     package var unreadInput: Int?
-    /// What the vertex was given, for a client that looks into its failure.
+    /// The vertex's inputs, for a client that debugs the failure.
     package var inputs: [Assignment.Input] = []
-    /// What it left behind, for the same: a tree for each mount of a step, or each action of a file op.
+    /// The state after the failure, for debugging: a snapshot for each mount of a step or each action of a file op.
     package var left: [Assignment.Input?] = []
     /// The file action that failed.
     package var action: Int?

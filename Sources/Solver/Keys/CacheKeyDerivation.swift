@@ -5,7 +5,7 @@ internal import SwiftProtobuf
 
 /// Derives cache keys: digests that are equal on every node for the same work on the same inputs.
 package enum CacheKeyDerivation {
-    /// Raised when what a key covers changes, so that nodes of different versions never share wrong records.
+    /// Incremented when the contents of a key change, so that nodes of different versions never share wrong records.
     private static let version: UInt8 = 2
 
     private enum Label: UInt8 {
@@ -14,23 +14,23 @@ package enum CacheKeyDerivation {
         case source = 3
     }
 
-    /// What one input adds to a key.
+    /// The contribution of one input to a key.
     package enum InputTerm: Hashable, Sendable {
         case key(CacheKey, output: Int)
         case content(Digest)
     }
 
-    /// The key of a vertex from the keys of all its inputs: known without running anything.
+    /// Returns the key of a vertex from the keys of all its inputs; it is known without running anything.
     package static func definitionKey(of vertex: Vertex, inputs: [InputTerm]) -> CacheKey {
         key(.definition, vertex, inputs)
     }
 
-    /// The key of a vertex that takes the content of some inputs; what they were made from does not count.
+    /// Returns the key of a vertex from the content of some inputs, regardless of how they were produced.
     package static func contentKey(of vertex: Vertex, inputs: [InputTerm]) -> CacheKey {
         key(.content, vertex, inputs)
     }
 
-    /// The key of a source from what identifies its content: an image's manifest digest, a file's checksum.
+    /// Returns the key of a source from what identifies its content, such as a manifest digest or a checksum.
     package static func sourceKey(kind: String, identity: [String]) -> CacheKey {
         var hasher = DigestHasher()
         hasher.update([version, Label.source.rawValue])
@@ -56,8 +56,8 @@ package enum CacheKeyDerivation {
         return CacheKey(hasher.finish())
     }
 
-    /// The op without what does not change its result: input digests (the terms stand for them), proxies, addresses of
-    /// extra hosts, names of cache volumes.
+    /// Serializes the op without the fields that do not affect its result: input digests (the terms replace them),
+    /// constraints, proxies, addresses of extra hosts and cache mount options.
     private static func identity(of operation: Pb_Op) -> [UInt8] {
         var bare = operation
         bare.inputs = []

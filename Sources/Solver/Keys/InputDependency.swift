@@ -1,23 +1,23 @@
 package import LLB
 
-/// How the cache key of a vertex depends on one of its inputs.
+/// The way in which a vertex's cache key depends on one of its inputs.
 package enum InputDependency: Hashable, Sendable {
-    /// On the input's own cache key: cheap, known before anything runs.
+    /// On the input's cache key, which is known before anything runs.
     case definition
-    /// On the bytes that the op reads there, whatever made them and whenever.
+    /// On the content that the op reads, regardless of how and when it was produced.
     case content([ContentSelection])
 }
 
-/// A part of a tree whose content an op reads.
+/// A part of a snapshot whose content an op reads.
 package struct ContentSelection: Hashable, Sendable {
-    /// Absolute path in the tree; with wildcards if `allowsWildcards`.
+    /// An absolute path in the snapshot, with wildcards if `allowsWildcards`.
     package var path: String
     package var allowsWildcards: Bool
     /// Whether a symbolic link at `path` itself is followed.
     package var followsSymlinks: Bool
     package var includePatterns: [String]
     package var excludePatterns: [String]
-    /// Paths below `path` that the op fails without; they count for no key.
+    /// Paths below `path` that must exist; they are not part of any key.
     package var requiredPaths: [String]
 
     package init(
@@ -34,11 +34,11 @@ package struct ContentSelection: Hashable, Sendable {
 }
 
 extension InputDependency {
-    /// The dependencies of each input of `vertex`, in input order.
+    /// Returns the dependency on each input of `vertex`, in input order.
     ///
-    /// An input that becomes part of the result (a root file system, the base of a file op, a side of merge or diff)
-    /// counts by definition. One that is only read counts by content: the source of a copy, a read-only mount, a mount
-    /// whose writes are dropped.
+    /// An input that becomes part of the result (a root filesystem, the base of a file op, a side of a merge or diff)
+    /// counts by definition. An input that is only read counts by content: the source of a copy, a read-only mount, or
+    /// a mount whose writes are discarded.
     package static func all(of vertex: Vertex) -> [InputDependency] {
         all(of: vertex.operation, inputs: vertex.inputs.count)
     }
@@ -51,10 +51,11 @@ extension InputDependency {
         }
     }
 
-    /// What the op reads of each of its inputs; nil where it may need all of it, or where a result is made on top of it.
+    /// Returns the parts of each input that the op reads; nil if it may read everything or builds a result on the
+    /// input.
     package static func reads(of operation: Pb_Op, inputs count: Int) -> [[ContentSelection]?] {
         if case .passthrough(let passthrough) = operation.op {
-            // What is only required has to be made, and nothing of it is read.
+            // An input that is only required must be built, but is not read.
             return (0..<count).map { passthrough.outputs.contains(Int64($0)) ? nil : [] }
         }
         return all(of: operation, inputs: count).enumerated().map { index, dependency in

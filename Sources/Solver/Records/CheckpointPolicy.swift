@@ -1,41 +1,40 @@
 package import CacheMap
 
-/// The results of one build's steps that only its home has, and when they are worth a copy at another node.
+/// Decides when a coordinator replicates the results of a build that only it has.
 ///
-/// The death of a home costs the step that runs there, and these. So they are copied when the home has another step to run,
-/// if that takes a small part of the time that they took.
+/// If the coordinator dies, these results are lost along with its running step. They are replicated when the
+/// coordinator has another step to run, provided that this takes a small fraction of their run time.
 package struct CheckpointPolicy: Sendable {
-    /// Results that have to be copied together.
+    /// Results that are replicated together.
     package struct Batch: Hashable, Sendable {
         /// The oldest first.
         package var keys: [CacheKey] = []
-        /// The time that their steps took.
+        /// The total run time of their steps.
         package var seconds = 0.0
 
-        /// Bytes that the copy of one result is worth: a tenth of the time on a link of 1 Gbit/s.
+        /// The size up to which a result is worth replicating: a tenth of the run time at 1 Gbit/s.
         package var bytesMax: Int64 { Int64(min(seconds, 1e6) * 10e6) }
-        /// How long the home's next step waits for the copy, which goes on beside it afterwards.
+        /// The time that the coordinator's next step waits for the replication, which then continues in the background.
         package var patience: Duration { .seconds(min(seconds / 5, 0.5)) }
     }
 
-    /// Less work is done again sooner than anybody notices.
+    /// Less work than this is cheap enough to repeat.
     private static let secondsMin = 1.0
-    /// Beyond it the oldest results are left out; later ones mostly stand on them.
+    /// Beyond this the oldest results are omitted; later ones usually contain their layers.
     private static let keysMax = 64
 
     private var lone = Batch()
     private var steps = 0
 
-    /// Begins without results.
     package init() {}
 
-    /// A step is placed at the home; returns the results to copy before it begins.
+    /// Records that a step was placed on the coordinator; returns the results to replicate before it starts.
     package mutating func placed() -> Batch? {
         steps += 1
         return take()
     }
 
-    /// That step is over, with a result of its own or without; returns the results to copy now.
+    /// Records the end of that step, with its result if it ran; returns the results to replicate now.
     package mutating func ended(making result: (key: CacheKey, seconds: Double)?) -> Batch? {
         steps -= 1
         guard let result else { return nil }
@@ -44,7 +43,7 @@ package struct CheckpointPolicy: Sendable {
         return steps > 0 ? take() : nil
     }
 
-    /// No node took these results: they count for the next batch, which may be worth their size.
+    /// Adds results that no node accepted to the next batch, which may justify their size.
     package mutating func refused(_ batch: Batch) {
         lone.keys = (batch.keys + lone.keys).suffix(Self.keysMax)
         lone.seconds += batch.seconds

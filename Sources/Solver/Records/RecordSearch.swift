@@ -1,32 +1,32 @@
 package import ClusterModel
 
-/// The search for a record among peers whose digests have its key: which peers to ask, and whose record counts.
+/// Searches for a record among the peers whose cache-map digests contain its key.
 ///
-/// A hit in a digest is a hint. Some peers are asked at once by datagram; then one after the other gives its record, the
-/// least busy first, until one does.
+/// A digest hit is only a hint. A few peers are queried in parallel by datagram. The record is then requested from one
+/// at a time, the least busy first, until one returns it.
 package struct RecordSearch: Sendable {
-    /// Peers with a digest hit that are asked at once.
+    /// The number of peers with a digest hit that are queried in parallel.
     package static let askedMax = 3
 
-    /// A peer's answer to the question whether it holds the key.
+    /// A peer's answer to whether it holds the key.
     package enum Answer: Hashable, Sendable {
-        /// None came in time.
+        /// No answer arrived in time.
         case silent
         case denied
-        /// It holds the key; `load` steps run and wait there.
+        /// The peer holds the key; `load` is its number of running and queued steps.
         case held(load: Int)
     }
 
     package enum Event: Sendable {
-        /// Live peers whose digests have the key.
+        /// The live peers whose digests contain the key.
         case hinted([PeerID])
         case answered([PeerID: Answer])
-        /// The record of the peer that was asked for it; nil when it has none, or does not answer.
+        /// The requested record; nil if the peer has none or did not answer.
         case confirmed(FoundRecord?)
     }
 
     package enum Effect: Hashable, Sendable {
-        /// Ask these peers at once whether they hold the key.
+        /// Query these peers in parallel for the key.
         case ask([PeerID])
         /// Get the record from that peer.
         case confirm(at: PeerID)
@@ -35,15 +35,15 @@ package struct RecordSearch: Sendable {
     }
 
     private var asked: [PeerID] = []
-    /// Peers that said that they hold the key.
+    /// The peers that reported holding the key.
     private var holders: [PeerID] = []
-    /// Peers that were not asked for the record yet.
+    /// The peers from which the record has not been requested yet.
     private var candidates: [PeerID] = []
     private var confirming: PeerID?
 
     package init() {}
 
-    /// Takes what was found out and returns what to do next.
+    /// Handles an event and returns the next action.
     package mutating func handle(_ event: Event) -> Effect {
         switch event {
         case .hinted(let peers):
@@ -57,14 +57,14 @@ package struct RecordSearch: Sendable {
         case .confirmed(let record):
             guard let peer = confirming else { preconditionFailure("a record came that no peer was asked for") }
             guard var record else { return confirmNext() }
-            // The others that have the key have promised their layers too: each gives a share of a pull. One that has
-            // another result of the key refuses, which costs a round trip.
+            // The other holders of the key can each serve a share of a pull. One that has another result of the key
+            // refuses, which costs a round trip.
             record.result.holders += holders.filter { $0 != peer }
             return .found(record)
         }
     }
 
-    /// The least busy of those that have the key comes first; those that did not answer in time are asked last.
+    /// Orders the holders by load, followed by the peers that did not answer in time.
     private mutating func rank(_ answers: [PeerID: Answer]) {
         let ranked = asked.compactMap { peer -> (load: Int, peer: PeerID)? in
             switch answers[peer] ?? .silent {
