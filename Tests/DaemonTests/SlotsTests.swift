@@ -87,7 +87,7 @@ struct SlotsTests {
             while slots.current.running == 0 { await Task.yield() }
             for (number, name) in ["local 1", "peer 1", "local 2", "peer 2"].enumerated() {
                 group.addTask {
-                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local, for: name) {
+                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local, for: BuildID(name)) {
                         journal.add(name)
                     }
                 }
@@ -109,7 +109,7 @@ struct SlotsTests {
             let line = (1...4).map { "wide \($0)" } + ["one 1", "two 1", "one 2"]
             for (number, name) in line.enumerated() {
                 group.addTask {
-                    try await slots.withSlot(.local, for: String(name.prefix(3))) { journal.add(name) }
+                    try await slots.withSlot(.local, for: "\(name.prefix(3))") { journal.add(name) }
                 }
                 while slots.current.queued <= number { await Task.yield() }
             }
@@ -145,7 +145,7 @@ struct SlotsTests {
 
 extension Slots {
     fileprivate nonisolated func withSlot(
-        _ priority: Priority, for build: String = "", _ body: @Sendable () async -> Void
+        _ priority: Priority, for build: BuildID = "build", _ body: @Sendable () async -> Void
     ) async throws {
         try await withSlot(SlotRequest(build: build, isFromPeer: priority == .peer)) { _ in await body() }
     }

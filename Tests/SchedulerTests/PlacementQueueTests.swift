@@ -91,7 +91,7 @@ import Testing
         var (queue, count) = (PlacementQueue(coordinator: Self.coordinator), 0)
         /// Places a step; a free choice is the node `idle`.
         func place(
-            _ name: String, build: String = "b", mount: String = "m", excluding: [PeerID] = [], idle: UInt64
+            _ name: String, build: BuildID = "b", mount: String = "m", excluding: [PeerID] = [], idle: UInt64
         ) throws -> String {
             var step = request(excluding: excluding)
             (step.assignment.vertex.salt, step.sharedMounts, step.step) = (name, [mount], SlotRequest(build: build))

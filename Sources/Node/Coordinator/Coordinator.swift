@@ -116,6 +116,6 @@ package struct Coordinator: Sendable {
 
     /// Answers questions of steps on other nodes for this node's clients.
     package var sessions: SessionServer {
-        SessionServer(session: { [solver] asker in await solver.session(of: asker) }, hasClusterKey: hasClusterKey)
+        SessionServer(session: { [solver] in await solver.session(of: $0) }, hasClusterKey: hasClusterKey)
     }
 }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Solver
 
 /// The priorities and estimates of the steps waiting in a `SlotQueue`, the longest step first.

@@ -1,3 +1,4 @@
+package import ClusterModel
 package import OCI
 
 /// The content digests that the solver computed for the inputs of a build's vertices.

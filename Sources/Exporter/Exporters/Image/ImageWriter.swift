@@ -21,14 +21,14 @@ package struct ImageWriter: Sendable {
         "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
     ]
 
-    let content: ContentStore
-    let snapshots: SnapshotStore
-    let index: LayerBlobIndex
+    let loader: ImageLoader
     let registry: RegistryClient
     let credentials: any CredentialSource
     let blobFetcher: BlobFetcher?
     let progress: OperationContext.Progress
     private let verified = VerifiedBlobs()
+
+    var content: ContentStore { loader.content }
 
     /// Makes an exporter for one client.
     ///
@@ -37,11 +37,9 @@ package struct ImageWriter: Sendable {
     package init(
         loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
         blobFetcher: BlobFetcher? = nil,
-        progress: @escaping OperationContext.Progress = { _, _, _, _, _ in }
+        progress: @escaping OperationContext.Progress = { _ in }
     ) {
-        content = loader.content
-        snapshots = loader.snapshots
-        index = loader.index
+        self.loader = loader
         self.registry = registry
         self.credentials = credentials
         self.blobFetcher = blobFetcher
@@ -65,7 +63,7 @@ package struct ImageWriter: Sendable {
                 "exporter option \"compression=estargz\" conflicts with \"oci-mediatypes=false\"; remove one of them")
         }
         let packer = LayerPacker(
-            content: content, snapshots: snapshots, index: index, compression: compression,
+            loader: loader, compression: compression,
             isForced: try input.flag("force-compression", default: false),
             usesOCITypes: usesOCITypes, keepsForeign: try input.flag("prefer-nondist-layers", default: false))
         let hasIndex = try input.hasIndex(kind)
@@ -95,7 +93,7 @@ package struct ImageWriter: Sendable {
     private func part(
         _ item: ExportInput.Item, of input: ExportInput, packer: LayerPacker, annotations: ImageAnnotations
     ) async throws -> (part: AssembledImage.Part, created: String?) {
-        progress("exporting layers", "", 0, 0, false)
+        progress(.started("exporting layers"))
         let epoch = try input.epoch(for: item)
         let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
@@ -103,26 +101,22 @@ package struct ImageWriter: Sendable {
         let layers = try await Span.around("export layers") {
             try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
         }
-        progress("exporting layers", "", 0, 0, true)
+        progress(.done("exporting layers"))
         let patch = ConfigPatch(
             platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
             baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
-            baseHistory: base?.history ?? [], inlineCache: item.inlineCache ?? input.inlineCache(for: item))
+            baseHistory: base?.history ?? [], inlineCache: input.inlineCache(for: item))
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes
         let config = try store(
             patched.bytes, mediaType: oci ? MediaType.ociConfig : MediaType.dockerConfig, label: "exporting config")
         let manifestType = oci ? MediaType.ociManifest : MediaType.dockerManifest
-        var members = [
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(manifestType)),
-            JSONValue.Member("config", config.json),
-            JSONValue.Member("layers", .array(layers.map(\.blob.json))),
-        ]
         let wanted = annotations.annotations(.manifest, for: item.platform)
-        if !wanted.isEmpty { members.append(JSONValue.Member("annotations", .strings(wanted))) }
-        var manifest = try store(
-            JSONValue.object(members).indented, mediaType: manifestType, label: "exporting manifest")
+        let document = JSONValue([
+            "schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": layers.map(\.blob),
+            "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
+        ])
+        var manifest = try store(document.indented, mediaType: manifestType, label: "exporting manifest")
         manifest.platform = item.platform
         let origins = Dictionary(layers.map { ($0.blob.digest, $0.origins) }) { first, _ in first }
         return (
@@ -143,22 +137,19 @@ package struct ImageWriter: Sendable {
             return descriptor.json
         }
         let attestations = parts.compactMap(\.attestation?.manifest.json)
-        var members = [
-            JSONValue.Member("schemaVersion", .integer(2)),
-            JSONValue.Member("mediaType", .string(type)),
-            JSONValue.Member("manifests", .array(manifests + attestations)),
-        ]
         let wanted = annotations.annotations(.index)
-        if !wanted.isEmpty { members.append(JSONValue.Member("annotations", .strings(wanted))) }
-        var root = try store(
-            JSONValue.object(members).indented, mediaType: type, label: "exporting manifest list")
+        let document = JSONValue([
+            "schemaVersion": 2, "mediaType": type, "manifests": manifests + attestations,
+            "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
+        ])
+        var root = try store(document.indented, mediaType: type, label: "exporting manifest list")
         root.annotations = Self.nonEmpty(annotations.annotations(.indexDescriptor))
         return root
     }
 
     private func store(_ bytes: [UInt8], mediaType: String, label: String) throws -> Descriptor {
         let digest = try content.put(bytes)
-        progress("\(label) \(digest)", "", 0, 0, true)
+        progress(.done("\(label) \(digest)"))
         return Descriptor(mediaType: mediaType, digest: digest, size: Int64(bytes.count))
     }
 
@@ -173,7 +164,6 @@ package struct ImageWriter: Sendable {
 
     private func fetch(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
         if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) { return }
-        let loader = ImageLoader(content: content, snapshots: snapshots, index: index)
         var failure: (any Error)?
         var wanted = blob
         for origin in origins {

@@ -39,14 +39,12 @@ struct OCIExporter: Exporter {
 }
 
 extension ImageWriter {
-    private static let pieceBytes = 1 << 20
-
     /// Writes the image as a tar archive in OCI layout; for `.docker` with the `manifest.json` that `docker load` reads.
     func exportArchive(
         _ image: AssembledImage, kind: ExporterType, to sink: any ByteSink
     ) async throws {
         try await requireAll(image)
-        progress("sending tarball", "", 0, 0, false)
+        progress(.started("sending tarball"))
         try await Self.directory("blobs/", to: sink)
         try await Self.directory("blobs/sha256/", to: sink)
         for blob in image.blobs.map(\.descriptor).sorted(by: { $0.digest < $1.digest }) {
@@ -56,7 +54,7 @@ extension ImageWriter {
         if kind == .docker { try await Self.file("manifest.json", Self.dockerManifest(image).compact, to: sink) }
         try await Self.file("oci-layout", Array(#"{"imageLayoutVersion":"1.0.0"}"#.utf8), to: sink)
         try await sink.write(TarWriter.endMark)
-        progress("sending tarball", "", 0, 0, true)
+        progress(.done("sending tarball"))
     }
 
     /// Writes all blobs into the client's content store (`tar=false`, store `export`); the client makes the layout of
@@ -67,12 +65,7 @@ extension ImageWriter {
             let reader = try content.reader(of: blob.digest)
             let name = (kind == "index" ? "manifest" : kind) + "-" + blob.digest.description
             try await store.write(blob.digest, size: blob.size, name: name) { sink in
-                var offset: Int64 = 0
-                while offset < reader.size {
-                    let piece = try reader.bytes(at: offset, count: Self.pieceBytes)
-                    try await sink.write(piece)
-                    offset += Int64(piece.count)
-                }
+                try await reader.forEachPiece { try await sink.write($0) }
             }
         }
     }
@@ -81,9 +74,7 @@ extension ImageWriter {
     ///
     /// - Throws: `ExportError.missingBlob` when no peer and no registry has one; `assemble` packs its layer again.
     func requireAll(_ image: AssembledImage) async throws {
-        let origins = image.parts.reduce(into: [Digest: [BlobOrigin]]()) { all, part in
-            all.merge(part.origins) { first, _ in first }
-        }
+        let origins = image.origins
         _ = try await ImageLoader.parallel(image.blobs.map(\.descriptor)) { blob in
             try await require(blob, origins: origins[blob.digest] ?? [])
         }
@@ -92,12 +83,7 @@ extension ImageWriter {
     private func send(_ blob: Descriptor, to sink: any ByteSink) async throws {
         let reader = try content.reader(of: blob.digest)
         try await sink.write(Self.header("blobs/sha256/\(blob.digest.hex)", .file, mode: 0o444, size: reader.size))
-        var offset: Int64 = 0
-        while offset < reader.size {
-            let piece = try reader.bytes(at: offset, count: Self.pieceBytes)
-            try await sink.write(piece)
-            offset += Int64(piece.count)
-        }
+        try await reader.forEachPiece { try await sink.write($0) }
         let padding = TarWriter.padding(reader.size)
         if !padding.isEmpty { try await sink.write(padding) }
     }
@@ -118,16 +104,12 @@ extension ImageWriter {
     }
 
     private static func dockerManifest(_ image: AssembledImage) -> JSONValue {
-        .array(
-            image.parts.map { part in
-                .object([
-                    JSONValue.Member("Config", .string("blobs/sha256/" + part.config.digest.hex)),
-                    JSONValue.Member(
-                        "RepoTags",
-                        image.names.isEmpty
-                            ? .raw(Array("null".utf8)) : .array(image.names.map { .string($0.familiar) })),
-                    JSONValue.Member("Layers", .array(part.layers.map { .string("blobs/sha256/" + $0.digest.hex) })),
-                ])
-            })
+        image.parts.map { part in
+            JSONValue([
+                "Config": "blobs/sha256/" + part.config.digest.hex,
+                "RepoTags": image.names.isEmpty ? JSONValue.null : image.names.map(\.familiar).json,
+                "Layers": part.layers.map { "blobs/sha256/" + $0.digest.hex },
+            ])
+        }.json
     }
 }

@@ -84,9 +84,7 @@ struct MountEntry {
     ///
     /// Returns if that node takes no steps, or if this one has such writes too: then each would refuse it.
     private func refuse(for node: PeerID, _ reason: String) throws {
-        guard mounts.status(of: use.key).failure == nil,
-            mounts.dialer.livePeers.contains(where: { $0.id == node && !$0.load.isDraining })
-        else { return }
+        guard mounts.status(of: use.key).failure == nil, mounts.dialer.peersInService.contains(node) else { return }
         throw VertexFailure(
             "the cache mount \(use.id) cannot be copied from node \(mounts.dialer.name(of: node)) (\(reason)), so the step "
                 + "has to run there; prune the mount, or name it in --local-cache-mount", blame: .node(.other))
@@ -127,7 +125,7 @@ struct MountUpdate {
     let mounts: ClusterMounts
     let mount: KeptMount
     var copies: MountCopies
-    var progress: OperationContext.Progress = { _, _, _, _, _ in }
+    var progress: OperationContext.Progress = { _ in }
     private let lockDeadline = ContinuousClock.now + MountUpdate.fileLockTimeout
 
     init(_ mount: KeptMount, of mounts: ClusterMounts) {
@@ -201,9 +199,9 @@ struct MountUpdate {
     private func merge(_ snapshot: KeptMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
         guard let snapshot else { return false }
         let line = "cache mount \(mount.facts.id): merging the changes of \(mounts.dialer.name(of: holder))"
-        progress(line, "", 0, 0, false)
+        progress(.started(line))
         defer {
-            progress(line, "", 0, 0, true)
+            progress(.done(line))
             mounts.jobs.start { [mounts] in await mounts.tidyAside() }
         }
         try await mount.inTurn {
