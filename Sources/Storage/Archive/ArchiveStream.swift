@@ -1,3 +1,4 @@
+package import Files
 package import OCI
 
 /// The decompressed bytes of an archive, counted and bounded.
@@ -109,3 +110,5 @@ package protocol ByteSource: Sendable {
     /// Fills the start of `buffer`; returns how many bytes, 0 only at the end. May block.
     func read(into buffer: UnsafeMutableRawBufferPointer) throws -> Int
 }
+
+extension OpenFile: ByteSource {}
