@@ -34,7 +34,7 @@ import ContentStore
             layer.created = 1
             for keepsForeignLayers in [true, false] {
                 let packer = LayerPacker(
-                    content: node.content, snapshots: node.snapshots, index: node.loader.index,
+                    loader: node.loader,
                     compression: LayerCompression(.gzip), isForced: false, usesOCITypes: usesOCITypes,
                     keepsForeignLayers: keepsForeignLayers)
                 let packed = try #require(try await packer.pack(LayerChain([layer]), epoch: nil, base: []).first)

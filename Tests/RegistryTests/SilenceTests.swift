@@ -23,7 +23,7 @@ import Testing
             of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials()
         ) { text, _ in notices.withLock { _ = $0.insert(text) } }
         let error = await #expect(throws: RegistryError.self) { try await repository.download(Self.blob) { _ in } }
-        #expect(error?.kind == .silent)
+        #expect(error?.kind == .timedOut)
         #expect(error?.description.contains("\(server.host) does not answer: it said nothing for") == true)
         #expect(server.requests.count == 2)
         #expect(notices.withLock(\.self) == ["waiting for \(server.host)"])
@@ -40,7 +40,7 @@ import Testing
         let repository = client.repository(
             of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
-        #expect(error?.kind == .silent)
+        #expect(error?.kind == .timedOut)
         #expect(error?.host == tokens.host)
         client.shutdown()
         try await server.stop()

@@ -30,7 +30,7 @@ internal import Testing
         let two = try store.layer("printf 123 > b").layers[0]
         let again = try SnapshotStore(root: store.root + "/store")
         #expect(again.totals == (layers: 2, bytes: 0))
-        again.learn([(one.id, 5), (Digest.of([1]), 100)])
+        again.setSizes([(one.id, 5), (Digest.of([1]), 100)])
         #expect(again.totals == (layers: 2, bytes: 5))
         #expect(try again.recount() == [two.id])
         #expect(try again.bytes(of: two.id) == 3)

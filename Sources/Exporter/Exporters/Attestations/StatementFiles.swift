@@ -2,6 +2,7 @@ internal import ContentStore
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import GoFormats
 internal import OCI
 internal import Transfer
 
