@@ -1,0 +1,506 @@
+internal import Cluster
+package import ClusterModel
+package import Execution
+package import GarbageCollection
+internal import Gossip
+package import HTTP
+package import History
+package import Interfaces
+package import OCI
+package import Registry
+package import Sodium
+package import Telemetry
+internal import Wire
+package import Worker
+
+/// The configuration of a node.
+///
+/// A setting is a property, whose initial value is the default, and an entry in the `settings` of its section, which
+/// documents it. See docs/dev/extending/settings.md.
+package struct NodeConfiguration: Sendable {
+    package var name = "node"
+    package var root = "/var/lib/peerbuild"
+    package var provenanceDirectory: String?
+    package var log = Log()
+    package var api = API()
+    package var http = HTTPServer()
+    package var cluster = Cluster()
+    package var worker = Worker()
+    package var stepLimits = StepLimits()
+    package var disk = DiskLimits()
+    package var mounts = MountSettings()
+    package var scrub = Scrub()
+    package var history = HistoryLimits.standard
+    package var frontends = FrontendRestrictions()
+    package var httpLimits = HTTPLimits()
+    package var dns = DNSSettings()
+    package var devices = DeviceSettings()
+    /// The `[registry."HOST"]` tables, by host.
+    package var registries: [String: RegistryHostConfiguration] = [:]
+    package var process = Process()
+
+    package init() {}
+
+    /// All settings, in the order and under the headings of the reference page.
+    package static let sections: [(title: String, settings: [NodeSetting])] = [
+        ("General", generalSettings + Log.settings), ("Client API", API.settings),
+        ("Dashboard and metrics", HTTPServer.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
+        ("Step limits", stepLimitSettings), ("Garbage collection and replication", cacheSettings),
+        ("Integrity", Scrub.settings), ("Build history", historySettings), ("Frontends", frontendSettings),
+        ("HTTP client", httpClientSettings), ("DNS and devices of steps", dnsAndDeviceSettings),
+    ]
+    package static let settings = sections.flatMap(\.settings)
+
+    private static let day = Duration.seconds(86_400)
+    package static let drainTimeoutMax = day
+    package static let slotsRange = 0...4_096
+    package static let historyEntriesRange = 0...4_000
+    package static let historyAgeMax = day * 3_650
+    /// One address for each of IPv6, IPv4 and a public network.
+    package static let advertiseMax = 3
+
+    private static let generalSettings: [NodeSetting] = [
+        Setting(
+            \.name, .name, .flag("name", variable: "PEERBUILD_NODE_NAME"), key: "cluster.node-name",
+            help: "Name of the node, unique in the cluster", default: "the hostname"),
+        Setting(
+            \.root, .string("path", "an absolute path") { $0.first == "/" }, .flag("root"), key: "root",
+            help: "Root directory of the node's state",
+            default: "/var/lib/peerbuild, or ~/.local/share/peerbuild for a rootless node"),
+        Setting(
+            \.provenanceDirectory, .optional(.path), .variable("PEERBUILD_PROVENANCE_ENV_DIR"),
+            key: "provenanceEnvDir", help: "Directory of JSON files whose fields are added to every provenance"),
+    ]
+
+    package struct Log: Sendable {
+        package enum Level: String, Sendable, CaseIterable { case trace, debug, info, warn, error }
+        package enum Format: String, Sendable, CaseIterable { case text, json }
+
+        package var level = Level.info
+        package var format = Format.text
+
+        fileprivate static let settings: [NodeSetting] = [
+            Setting(
+                \.log.level, .choice("level"), .flag("log-level"), key: "log.level",
+                help: "Set the logging level: trace, debug, info, warn or error"),
+            Setting(
+                \.log.format, .choice("format"), .flag("log-format"), key: "log.format",
+                help: "Set the logging format: text or json"),
+        ]
+    }
+
+    /// The gRPC API for clients.
+    package struct API: Sendable {
+        package var addresses: [ListenAddress] = []
+        package var socketUID: UInt32?
+        package var socketGID: UInt32?
+        package var tlsCA: String?
+        package var tlsCertificate: String?
+        package var tlsKey: String?
+        package var isInsecure = false
+
+        /// Whether TCP clients need a certificate (mutual TLS).
+        package var authenticatesClients: Bool { tlsCA != nil && tlsCertificate != nil && tlsKey != nil }
+
+        package var tcpAddresses: [PeerAddress] {
+            addresses.compactMap { if case .tcp(let address) = $0 { address } else { nil } }
+        }
+
+        fileprivate static let settings: [NodeSetting] = [
+            Setting(
+                \.api.addresses, .list(.listenAddress), .flag("addr"), key: "grpc.address",
+                help: "Listen for clients on unix:///PATH or tcp://HOST:PORT",
+                default: "unix:///run/peerbuild/peerbuild.sock, or below $XDG_RUNTIME_DIR for a rootless node"),
+            Setting(
+                \.api.socketUID, .ownerID, .variable("PEERBUILD_SOCKET_UID"), key: "grpc.uid",
+                help: "Owner of the Unix sockets", default: "the node's user"),
+            Setting(
+                \.api.socketGID, .ownerID, .variable("PEERBUILD_SOCKET_GID"), key: "grpc.gid",
+                help: "Group of the Unix sockets", default: "the node's group"),
+            Setting(
+                \.api.tlsCA, .optional(.path), .flag("tlscacert"), key: "grpc.tls.ca",
+                help: "Trust only client certificates signed by this CA"),
+            Setting(
+                \.api.tlsCertificate, .optional(.path), .flag("tlscert"), key: "grpc.tls.cert",
+                help: "Path to the node's TLS certificate"),
+            Setting(
+                \.api.tlsKey, .optional(.path), .flag("tlskey"), key: "grpc.tls.key",
+                help: "Path to the node's TLS key"),
+            Setting(
+                \.api.isInsecure, .boolean, .flag("insecure"), key: "grpc.insecure",
+                help: "Allow unauthenticated clients on addresses other than loopback"),
+        ]
+    }
+
+    /// The HTTP server for the dashboard, metrics and health probes.
+    package struct HTTPServer: Sendable {
+        package var address = HTTPAddress.automatic
+        package var dashboardURL: String?
+
+        fileprivate static let settings: [NodeSetting] = [
+            Setting(
+                \.http.address, .httpAddress, .flag("http"), key: "http.address",
+                help: "Serve the dashboard, metrics and health probes on this address, or \"off\"",
+                default: "127.0.0.1:7980, or a free port if that is in use"),
+            Setting(
+                \.http.dashboardURL, .optional(.baseURL), .flag("page-url"), key: "http.pageURL",
+                help: "Base URL of dashboard links, such as that of a load balancer", default: "a node's own address"),
+        ]
+    }
+
+    package struct Cluster: Sendable {
+        package var name = "default"
+        package var keyFile: String?
+        package var keyGracePeriod = day
+        package var bind = PeerAddress(host: "127.0.0.1", port: 7946)
+        package var advertise: [PeerAddress] = []
+        package var join: [String] = []
+        package var usesMulticastDNS = false
+        package var seedTimeout = Duration.seconds(30)
+        package var placementTimeout = Duration.zero
+        package var drainTimeout = Duration.seconds(60)
+        package var replicatesContexts = true
+        package var packetLimit = GossipConfiguration().packetLimit
+        package var mapBudget = 64_000
+        package var transferRateLimit: Int?
+        package var servedTransfersMax = WireLimits.servedBulkMax
+
+        fileprivate static let settings: [NodeSetting] = [
+            Setting(
+                \.cluster.join, .list(.seed), .flag("join"), key: "cluster.join",
+                help: "Join the cluster through this seed: HOST:PORT, or a DNS name with SRV records"),
+            Setting(
+                \.cluster.keyFile, .optional(.path), .flag("cluster-key-file"), key: "cluster.key-file",
+                help: "Path to the cluster key from `peerbuild keygen` (mode 0600)"),
+            Setting(
+                \.cluster.bind, .hostPort(minPort: 0), .flag("bind"), key: "cluster.bind",
+                help: "Listen for other nodes on this TCP and UDP address",
+                default: "0.0.0.0:7946, or 127.0.0.1:7946 without a cluster key"),
+            Setting(
+                \.cluster.advertise, .list(.hostPort(minPort: 1)), .flag("advertise"), key: "cluster.advertise",
+                help: "Advertise this address to other nodes; at most \(advertiseMax), the preferred one first",
+                default: "derived from --bind"),
+            Setting(
+                \.cluster.name, .name, .flag("cluster-name"), key: "cluster.name",
+                help: "Name of the cluster; nodes with another cluster name are ignored"),
+            Setting(
+                \.cluster.usesMulticastDNS, .boolean, .flag("mdns"), key: "cluster.mdns",
+                help: "Discover nodes on the local network with multicast DNS; they still need the cluster key"),
+            Setting(
+                \.cluster.seedTimeout, .duration(max: day), .flag("seed-timeout"), key: "cluster.seed-timeout",
+                help: "Maximum time that the node reports not ready while it has reached no seed"),
+            Setting(
+                \.cluster.placementTimeout, .duration(max: day), .flag("placement-timeout"),
+                key: "cluster.placement-timeout", help: "Maximum time that a step waits for a node that can run it"),
+            Setting(
+                \.cluster.drainTimeout, .duration(max: drainTimeoutMax), .flag("drain-timeout"),
+                key: "cluster.drain-timeout",
+                help: "Maximum time to finish work and replicate the cache before the node stops; 0 stops at once"),
+            Setting(
+                \.cluster.keyGracePeriod, .duration(max: day * 7), .flag("key-grace"), key: "cluster.key-grace",
+                help: "Time for which a retired cluster key is still accepted"),
+            Setting(
+                \.cluster.replicatesContexts, .boolean, .variable("PEERBUILD_CONTEXT_COPIES"),
+                key: "cluster.context-copies",
+                help: "Replicate the contexts and results of running builds to another node, for failover"),
+            // From one member record with a probe to a jumbo frame without headers.
+            Setting(
+                \.cluster.packetLimit, .size(min: 512, max: 8_900), .flag("packet-limit"), key: "cluster.packet-limit",
+                help: "Maximum UDP payload of a gossip packet"),
+            // From one page to as much as a peer stores for one node.
+            Setting(
+                \.cluster.mapBudget, .size(min: 1_000, max: 4_000_000), .variable("PEERBUILD_MAP_BUDGET"),
+                key: "cluster.map-budget",
+                help: "Maximum size of the Bloom filter that advertises the node's cache keys; if it is full, only the most "
+                    + "valuable keys are advertised"),
+            // At least one frame of a peer link per second.
+            Setting(
+                \.cluster.transferRateLimit, .optional(.size(min: 64_000)), .variable("PEERBUILD_TRANSFER_RATE_LIMIT"),
+                key: "transfer.rate-limit", help: "Maximum bytes per second of layers and blobs sent to other nodes",
+                default: "unlimited"),
+            Setting(
+                \.cluster.servedTransfersMax, .integer(1...1_024), .variable("PEERBUILD_TRANSFER_MAX_SERVING"),
+                key: "transfer.max-serving",
+                help: "Maximum number of concurrent transfers to other nodes; each uses up to 20 MB of memory"),
+        ]
+    }
+
+    package struct Worker: Sendable {
+        package var slots = 1
+        package var spareSlots: Int?
+        package var labels: [String: String] = [:]
+        package var platforms = [Platform.host]
+        package var entitlements: Set<Entitlement> = []
+        package var runtimePath: String?
+        package var forbidsNewPrivileges = false
+        package var sharesPIDNamespace = false
+        package var networkMode = StepNetworkMode.automatic
+        package var networkRange: AddressBlock?
+        package var requiresProxyNetwork = false
+        package var disablesDevices = false
+
+        fileprivate static let settings: [NodeSetting] = [
+            Setting(
+                \.worker.slots, .integer(slotsRange), .flag("slots"), key: "cluster.slots",
+                aliases: ["worker.oci.max-parallelism"],
+                help: "Number of steps to run concurrently; with 0 the node only coordinates builds",
+                default: "the number of usable CPUs"),
+            Setting(
+                \.worker.spareSlots, .optional(.integer(slotsRange)), .flag("spare-slots"), key: "cluster.spare-slots",
+                help: "Extra slots for small or high-priority builds",
+                default: "half of --slots, or 0 with max-parallelism"),
+            Setting(
+                \.worker.labels, .labels, .flag("label"), key: "worker.oci.labels", aliases: ["cluster.labels"],
+                help: "Set a label on the node, for placement constraints"),
+            Setting(
+                \.worker.platforms, .list(.platform), .flag("platform"), key: "worker.oci.platforms",
+                help: "Run steps for this platform, in addition to those of detected emulators",
+                default: "the native platform"),
+            Setting(
+                \.worker.entitlements, .set(.choice("entitlement")), .flag("allow-insecure-entitlement"),
+                key: "insecure-entitlements",
+                help: "Allow an insecure entitlement: network.host, security.insecure or device"),
+            Setting(
+                \.worker.runtimePath, .optional(.path), .flag("runtime"), key: "worker.oci.binary",
+                help: "Path or name of the OCI runtime", default: "crun or runc in PATH"),
+            Setting(
+                \.worker.forbidsNewPrivileges, .boolean, .flag("no-new-privileges"),
+                key: "worker.oci.no-new-privileges",
+                help: "Prevent setuid programs in steps, such as sudo, from gaining privileges"),
+            Setting(
+                \.worker.sharesPIDNamespace, .boolean, .flag("no-process-sandbox"), key: "worker.oci.noProcessSandbox",
+                help: "Run steps in the PID namespace of a rootless node, for unprivileged containers"),
+            Setting(
+                \.worker.networkMode, .choice("mode"), .flag("network-mode"), key: "worker.oci.networkMode",
+                help: "Set the network of steps: auto, bridge, host or none"),
+            Setting(
+                \.worker.networkRange, .optional(.subnet), .flag("network-range"), key: "worker.oci.bridgeSubnet",
+                help: "IPv4 subnet of steps", default: "an unused /20 in 10.112.0.0/12"),
+            Setting(
+                \.worker.requiresProxyNetwork, .boolean, .variable("PEERBUILD_PROXY_NETWORK"), key: "proxyNetwork",
+                help: "Deny steps all network access; PeerBuild does not have buildkitd's recording proxy"),
+            Setting(
+                \.mounts.local,
+                .list(.string("id", "a cache mount ID, with * only at its end") {
+                    !$0.isEmpty && !$0.dropLast().contains("*")
+                }), .flag("local-cache-mount"), key: "cluster.local-cache-mounts",
+                help: "Do not share this cache mount with other nodes; a trailing * is a wildcard"),
+        ]
+    }
+
+    private static let stepLimitSettings: [NodeSetting] = [
+        // A container does not start with less memory.
+        Setting(
+            \.stepLimits.totalMemoryBytes, .optional(.size(min: 16 << 20, orZero: true)), .flag("step-memory-total"),
+            key: "steps.memory-total", help: "Memory limit of all steps together, or 0 for unlimited",
+            default: "the node's memory minus a reserve"),
+        Setting(
+            \.disk.step, .optional(.diskSpace), .flag("step-disk-limit"), key: "steps.disk-limit",
+            help: "Maximum disk space that one step may write, such as 50GB or 40%, or 0 for unlimited",
+            default: "30% of cache and free space together"),
+        // From what the OCI runtime itself needs to Linux's PID_MAX_LIMIT.
+        Setting(
+            \.stepLimits.pids, .optional(.integer(16...4_194_304, orZero: true)), .flag("step-pids-limit"),
+            key: "steps.pids-limit", help: "Maximum number of processes and threads of one step, or 0 for unlimited",
+            default: "16384, at most half of the system's limit"),
+        Setting(
+            \.stepLimits.timeout, .duration(), .flag("step-timeout"), key: "steps.timeout",
+            help: "Kill a step after this time, or 0 for no timeout"),
+    ]
+
+    private static let cacheSettings: [NodeSetting] = [
+        Setting(
+            \.disk.collects, .boolean, .variable("PEERBUILD_GC"), key: "worker.oci.gc",
+            help: "Apply the garbage collection policies; if false, only the hard limit is enforced"),
+        Setting(
+            \.disk.maximum, .optional(.diskSpace), .flag("cache-max"), key: "worker.oci.maxUsedSpace",
+            help: "Maximum disk space of the cache, such as 20GB or 60%",
+            default: "80%, at most 100 GB, if no --cache-* limit is set"),
+        Setting(
+            \.disk.reserved, .optional(.diskSpace), .flag("cache-reserved"), key: "worker.oci.reservedSpace",
+            aliases: ["worker.oci.gckeepstorage"], help: "Amount of cache that garbage collection always keeps",
+            default: "10%, at most 10 GB, if no --cache-* limit is set"),
+        Setting(
+            \.disk.minimumFree, .optional(.diskSpace), .flag("cache-min-free"), key: "worker.oci.minFreeSpace",
+            help: "Disk space that garbage collection keeps free", default: "20% if no --cache-* limit is set"),
+        Setting(
+            \.disk.copiesMin, .integer(1...8), .flag("min-copies"), key: "cluster.min-copies",
+            help: "Number of nodes that store the result of each expensive step"),
+        Setting(
+            \.disk.copiedCostMin, SettingType.duration(max: day).map { $0 / .seconds(1) } back: { .seconds($0) },
+            .flag("min-copies-cost"), key: "cluster.min-copies-cost",
+            help: "Run time from which a step counts as expensive for --min-copies"),
+    ]
+
+    /// The background verification of stored layers and blobs.
+    package struct Scrub: Sendable {
+        package var bytesPerSecond: Int64 = 16_000_000
+        package var interval = day
+
+        fileprivate static let settings: [NodeSetting] = [
+            Setting(
+                \.scrub.bytesPerSecond, .size(), .flag("scrub-rate"), key: "scrub.rate",
+                help: "Maximum bytes per second that the background scrub reads, or 0 to disable it"),
+            Setting(
+                \.scrub.interval, .duration(min: .seconds(1)), .flag("scrub-interval"), key: "scrub.interval",
+                help: "Time after which the scrub verifies the same data again"),
+        ]
+    }
+
+    private static let historySettings: [NodeSetting] = [
+        Setting(
+            \.history.age, .duration(max: historyAgeMax), .variable("PEERBUILD_HISTORY_MAX_AGE"),
+            key: "history.maxAge", help: "Age after which an unpinned build record is deleted"),
+        Setting(
+            \.history.count, .integer(historyEntriesRange), .variable("PEERBUILD_HISTORY_MAX_ENTRIES"),
+            key: "history.maxEntries", help: "Number of the newest build records that are kept regardless of their age"),
+    ]
+
+    private static let frontendSettings: [NodeSetting] = [
+        Setting(
+            \.frontends.allowsDockerfile, .boolean, .variable("PEERBUILD_DOCKERFILE_FRONTEND"),
+            key: #"frontend."dockerfile.v0".enabled"#, help: "Allow the built-in Dockerfile frontend"),
+        Setting(
+            \.frontends.allowsImages, .boolean, .variable("PEERBUILD_GATEWAY_FRONTEND"),
+            key: #"frontend."gateway.v0".enabled"#, help: "Allow frontend images"),
+        Setting(
+            \.frontends.repositories, .set(.repository), .variable("PEERBUILD_ALLOWED_FRONTEND_REPOSITORY"),
+            key: #"frontend."gateway.v0".allowedRepositories"#,
+            help: "Allow frontend images only from these repositories", default: "all"),
+    ]
+
+    private static let httpClientSettings: [NodeSetting] = [
+        Setting(
+            \.httpLimits.connect, .duration(min: .milliseconds(1)), .file, key: "http-client.connect-timeout",
+            help: "Timeout of the DNS lookup, TCP connection and TLS handshake"),
+        Setting(
+            \.httpLimits.answer, .duration(min: .milliseconds(1)), .file, key: "http-client.response-timeout",
+            help: "Maximum time from a request to the first byte of the response"),
+        Setting(
+            \.httpLimits.silence, .duration(min: .milliseconds(1)), .file, key: "http-client.idle-timeout",
+            help: "Maximum time without data while a body is sent or received"),
+        Setting(
+            \.httpLimits.blob, .duration(min: .milliseconds(1)), .file, key: "http-client.blob-timeout",
+            help: "Replaces the response and idle timeouts of a blob transfer until the response body starts"),
+        Setting(
+            \.httpLimits.retry, .duration(), .file, key: "http-client.retry-timeout",
+            help: "Maximum total backoff between the attempts of one request, or 0 to disable retries"),
+    ]
+
+    private static let dnsAndDeviceSettings: [NodeSetting] = [
+        Setting(
+            \.dns.nameServers, .list(.ipAddress), .file, key: "dns.nameservers", help: "DNS servers of steps",
+            default: "from /etc/resolv.conf"),
+        Setting(
+            \.dns.searchDomains, .list(.string()), .file, key: "dns.searchDomains",
+            help: "DNS search domains of steps", default: "from /etc/resolv.conf"),
+        Setting(
+            \.dns.options, .list(.string()), .file, key: "dns.options",
+            help: "Resolver options of steps, such as ndots:2", default: "from /etc/resolv.conf"),
+        Setting(
+            \.worker.disablesDevices, .boolean, .file, key: "cdi.disabled",
+            help: "Disable Container Device Interface (CDI) devices"),
+        Setting(
+            \.devices.directories, .list(.path), .file, key: "cdi.specDirs",
+            help: "Directories of CDI specifications; later ones take precedence"),
+        Setting(
+            \.devices.allowed, .set(.string()), .file, key: "cdi.autoAllowed",
+            help: "Devices that builds may use without the device entitlement"),
+    ]
+
+    /// The keys of a `[registry."HOST"]` table, except for `keypair`.
+    package static let registrySettings: [Setting<RegistryHostConfiguration>] = [
+        Setting(
+            \.mirrors, .list(.string()), .file, key: "mirrors",
+            help: "Mirrors to pull from before the registry itself, as HOST[:PORT][/PATH]"),
+        Setting(
+            \.http, .optional(.boolean), .file, key: "http", help: "Use HTTP without TLS",
+            default: "only for localhost"),
+        Setting(\.insecure, .boolean, .file, key: "insecure", help: "Skip the verification of the TLS certificate"),
+        Setting(\.ca, .list(.path), .file, key: "ca", help: "CA certificates to trust in addition to the system's"),
+        Setting(
+            \.tlsDirectories, .list(.path), .file, key: "tlsconfigdir",
+            help: "Directories of CA and client certificates, in the layout of Docker's certs.d"),
+    ]
+
+    /// The keys of a `[[worker.oci.gcpolicy]]` table.
+    package static let gcPolicySettings: [Setting<DiskLimits.Policy>] = [
+        Setting(\.takesAll, .boolean, .file, key: "all", help: "Also evict shared and internal records"),
+        Setting(
+            \.filters, .list(.string()), .file, key: "filters",
+            help: "Evict only records that match one of these filters, such as type==source.local"),
+        Setting(
+            \.keepDuration,
+            SettingType.duration().map { Int64(clamping: $0.attoseconds / 1_000_000_000) } back: { .nanoseconds($0) },
+            .file, key: "keepDuration", help: "Keep records that were used within this time"),
+        Setting(
+            \.reserved, .optional(.diskSpace), .file, key: "reservedSpace", aliases: ["keepBytes"],
+            help: "Amount of cache that the policy always keeps"),
+        Setting(
+            \.maximum, .optional(.diskSpace), .file, key: "maxUsedSpace", help: "Evict until the cache has this size"),
+        Setting(
+            \.minimumFree, .optional(.diskSpace), .file, key: "minFreeSpace",
+            help: "Evict until the disk has this much free space"),
+    ]
+
+    /// Dependencies and values that the process supplies. Users cannot set them.
+    package struct Process: Sendable {
+        /// The contents of `cluster.keyFile`, or nil without one.
+        package var keys: ClusterKeyRing?
+        /// The address that the HTTP server is bound to, or nil if it is off.
+        package var httpAddress: PeerAddress?
+        package var httpHasTLS = false
+        /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.
+        package var checkCertificates: @Sendable () -> [Finding] = { [] }
+        /// Sends files to the clients of other coordinators. Nil without a client API.
+        package var treeSender: (any TreeSender)?
+        /// The queue for the node's spans. Nil without a trace collector.
+        package var spans: SpanQueue?
+        package var version = ""
+        /// The Unix time at startup.
+        package var startSeconds: UInt32 = 0
+        /// Returns the time since 1970, which numbers the gossip periods. It may jump.
+        package var wallClock: @Sendable () -> Duration = { MembershipShell.systemWallClock }
+        package var randomSeed: UInt64 = 0
+        /// The interval between renewals of the leases that the node holds at peers. A lease lasts 30 s.
+        package var leaseRenewalInterval = LeaseRenewal.periodDefault
+        /// The time within which a build marks a result as needed after finding it. GC waits this long before it evicts.
+        package var evictionDelay = Duration.milliseconds(500)
+
+        /// Whether only nodes with the key can join. Without a key, any program on this machine can.
+        package var hasClusterKey: Bool { keys?.isSecret ?? false }
+    }
+}
+
+/// A setting that is stored directly in the configuration of a node.
+package typealias NodeSetting = Setting<NodeConfiguration>
+
+/// An address of the client API.
+package enum ListenAddress: Sendable, Hashable, CustomStringConvertible {
+    case unix(path: String)
+    case tcp(PeerAddress)
+
+    package var description: String {
+        switch self {
+        case .unix(let path): "unix://\(path)"
+        case .tcp(let address): "tcp://\(address)"
+        }
+    }
+}
+
+/// The value of `--http`.
+package enum HTTPAddress: Sendable, Hashable {
+    /// The default port on loopback, or a free port if that is in use.
+    case automatic
+    case fixed(PeerAddress)
+    case off
+
+    /// The address to try first, or nil if the server is off.
+    package var requested: PeerAddress? {
+        switch self {
+        case .automatic: PeerAddress(host: "127.0.0.1", port: 7980)
+        case .fixed(let address): address
+        case .off: nil
+        }
+    }
+}
