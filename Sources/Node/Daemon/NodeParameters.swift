@@ -10,6 +10,7 @@ internal import History
 package import Interfaces
 package import OCI
 package import Registry
+internal import Scheduler
 package import Sodium
 internal import Solver
 package import Telemetry

@@ -1,10 +1,12 @@
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 package import DashboardModel
 internal import DockerfileFrontend
 package import Interfaces
 internal import OCI
 internal import Provenance
+internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Telemetry

@@ -1,10 +1,12 @@
 internal import Cluster
+internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
 internal import GitSource
 internal import Interfaces
 internal import LLB
 internal import OCI
+internal import RemoteCache
 internal import Snapshots
 internal import Solver
 internal import Tasks

@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Interfaces
+package import Scheduler
 package import Solver
 internal import Synchronization
 

@@ -1,0 +1,170 @@
+internal import CacheMap
+internal import ClusterModel
+internal import OCI
+internal import Solver
+
+/// The choice of a node for one segment: which nodes to ask, in which order, and whose offer wins.
+struct PlacementSearch: Sendable {
+    /// Peers of each standing whose gossiped load is weighed: in a larger cluster that load is too old to matter.
+    private static let weighedMax = 32
+    /// Holders of inputs that are asked whatever gossip says: a busy one may still beat a pull.
+    private static let holdersMax = 2
+
+    private let assignment: Assignment
+    private let constraints: PlacementConstraints
+    private let step: SlotRequest?
+    private let coordinator: PeerID
+    /// Peers that may have the segment.
+    private let peers: [NodeInfo]
+    private let receivers: [PeerID]
+    private let runSeconds: Double
+    private let layers: [LayerDescriptor]
+    private let bytes: Int64
+    /// Groups that were not asked yet, best standing first.
+    private var groups: ArraySlice<[PeerID]>
+    /// The node on which the segment began, if it can go on there.
+    private let begunAt: PeerID?
+    private var asked: Set<PeerID> = []
+    /// What this home had given to each node when the question was put.
+    private var given: [PeerID: Int] = [:]
+    /// The best of those that were asked first.
+    private var silent: PeerID?
+
+    /// `receivers` have a step of this home with the same primary input.
+    init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double) {
+        assignment = request.assignment
+        step = request.step
+        self.coordinator = coordinator.peer
+        self.receivers = receivers
+        self.runSeconds = runSeconds
+        let constraints = request.constraints.resolved(among: [coordinator] + peers)
+        self.constraints = constraints
+        let own = constraints.isSatisfied(by: coordinator) ? [coordinator] : []
+        // A draining home is asked again after all others: its steps would end with it.
+        let begun = request.assignment.node.flatMap { node in (own + peers).first { $0.peer == node } }
+            .flatMap { $0.standing < .draining && !$0.isSuspect && constraints.isSatisfied(by: $0) ? $0 : nil }
+        begunAt = constraints.coordinator == nil ? begun?.peer : own.first?.peer
+        var eligible: [NodeInfo] = []
+        if begunAt == nil {
+            let takes = { (node: NodeInfo) in node.standing != .draining && constraints.isSatisfied(by: node) }
+            eligible = Self.weighed(of: peers, for: request, with: receivers) { !$0.isSuspect && takes($0) }
+            // The only suitable node may just have missed a probe: trying it is better than failing the build.
+            if eligible.isEmpty, own.isEmpty {
+                eligible = Self.weighed(of: peers, for: request, with: receivers, takes)
+            }
+        }
+        self.peers = eligible
+        groups = Placement.groups((eligible + own).map { ($0.peer, $0.standing) })[...]
+        var seen: Set<Digest> = []
+        layers = (assignment.inputs + assignment.sideInputs).flatMap(\.chain.layers).filter {
+            seen.insert($0.id).inserted
+        }
+        bytes = layers.totalBytes
+    }
+
+    /// The peers that may have the segment: all with some of its inputs, and others from a place that its key decides.
+    private static func weighed(
+        of peers: [NodeInfo], for request: PlacementRequest, with receivers: [PeerID],
+        _ isEligible: (NodeInfo) -> Bool
+    ) -> [NodeInfo] {
+        let assignment = request.assignment
+        let near = Array(Set(receivers + (assignment.inputs + assignment.sideInputs).flatMap(\.holders)))
+        let draw = assignment.key.digest.bytes.prefix(4).reduce(0) { $0 << 8 | Int($1) }
+        let first = draw % max(1, peers.count)
+        var (weighed, counts) = ([NodeInfo](), NodeCondition.allCases.map { _ in 0 })
+        for part in [first..<peers.count, 0..<first] {
+            for place in part {
+                let (peer, kind) = (peers[place].peer, peers[place].standing.rawValue)
+                guard counts[kind] < weighedMax || near.contains(peer), isEligible(peers[place]) else { continue }
+                counts[kind] += 1
+                weighed.append(peers[place])
+            }
+        }
+        return weighed
+    }
+
+    /// A segment stays where it began; else the first group is asked.
+    mutating func begin(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
+        begunAt.map { .settle(decision(for: $0)) } ?? ask(outstanding)
+    }
+
+    /// The best offer wins; without any the next group is asked.
+    mutating func offered(_ candidates: [Candidate], _ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
+        for candidate in candidates {
+            precondition(asked.contains(candidate.peer), "\(candidate.peer) made an offer and was not asked")
+        }
+        let ranked = rank(
+            candidates.map { offer in
+                var offer = offer.counting(given[offer.peer] ?? 0)
+                if receivers.contains(offer.peer) {
+                    offer.sharedBytes = assignment.inputs.first?.chain.layers.totalBytes ?? 0
+                }
+                return offer
+            })
+        guard let first = ranked.first else { return ask(outstanding) }
+        return .settle(decision(for: first.candidate.peer, among: ranked))
+    }
+
+    private func decision(for node: PeerID, among candidates: [RankedCandidate] = []) -> PlacementDecision {
+        PlacementDecision(node: node, candidates: candidates, constraints: constraints)
+    }
+
+    private mutating func ask(_ outstanding: [PeerID: Int]) -> PlacementQueue.Order {
+        // No offer has come in time: one of the nodes may be slow rather than gone.
+        guard let group = groups.popFirst() else { return .settle(silent.map { decision(for: $0) }) }
+        given = outstanding
+        let members = peers.filter { group.contains($0.peer) }
+        var best = rank(members.map(estimate), best: Placement.askedMax).map(\.candidate.peer)
+        let holders = rank(members.compactMap(holding), best: Self.holdersMax).map(\.candidate.peer)
+        for peer in holders + receivers where peer != coordinator && group.contains(peer) && !best.contains(peer) {
+            best.append(peer)
+        }
+        let question = PlacementQuestion(
+            includesCoordinator: group.contains(coordinator), peers: best, layers: layers,
+            primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step)
+        silent = silent ?? question.peers.first
+        asked = Set(question.peers + (question.includesCoordinator ? [coordinator] : []))
+        return .ask(question)
+    }
+
+    /// What gossip says of a peer, as if it were an offer.
+    private func estimate(_ node: NodeInfo) -> Candidate {
+        let holdsInput = assignment.inputs.first?.holders.contains(node.peer) ?? false
+        return Candidate(
+            peer: node.peer, slots: node.slots, running: node.running, queued: node.queued,
+            bytesToPull: holdsInput ? 0 : bytes, holdsPrimaryInput: holdsInput
+        ).counting(given[node.peer] ?? 0)
+    }
+
+    /// A holder of some inputs as if it were idle; nil for other nodes.
+    private func holding(_ node: NodeInfo) -> Candidate? {
+        let holds = { (input: Assignment.Input) in input.holders.contains(node.peer) }
+        guard assignment.inputs.contains(where: holds) || assignment.sideInputs.contains(where: holds) else {
+            return nil
+        }
+        let held = Set((assignment.inputs + assignment.sideInputs).filter(holds).flatMap(\.chain.layers).map(\.id))
+        return Candidate(
+            peer: node.peer, slots: node.slots, running: 0, queued: 0,
+            bytesToPull: layers.filter { !held.contains($0.id) }.totalBytes)
+    }
+
+    private func rank(_ candidates: [Candidate], best count: Int = .max) -> [RankedCandidate] {
+        Placement.rank(
+            candidates, runSeconds: runSeconds, isSmall: step?.outlook?.isSmall == true, coordinator: coordinator,
+            key: assignment.key.digest, best: count)
+    }
+}
+
+extension Candidate {
+    /// The candidate with a load of at least the `given` vertices that a home has with it: its own word may be older.
+    func counting(_ given: Int) -> Candidate {
+        var candidate = self
+        candidate.running = max(running, min(slots, given))
+        candidate.queued = max(queued, given - slots)
+        let unseen = candidate.running + candidate.queued - running - queued
+        candidate.waitSeconds = waitSeconds.map {
+            $0 + Double(unseen) * DurationEstimate.defaultSeconds / Double(max(1, slots))
+        }
+        return candidate
+    }
+}
