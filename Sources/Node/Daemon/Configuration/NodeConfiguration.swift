@@ -23,7 +23,7 @@ package struct NodeConfiguration: Sendable {
     package var provenanceDirectory: String?
     package var log = Log()
     package var api = API()
-    package var http = HTTPServer()
+    package var http = Monitoring()
     package var cluster = Cluster()
     package var worker = Worker()
     package var stepLimits = StepLimits()
@@ -37,14 +37,14 @@ package struct NodeConfiguration: Sendable {
     package var devices = DeviceSettings()
     /// The `[registry."HOST"]` tables, by host.
     package var registries: [String: RegistryHostConfiguration] = [:]
-    package var process = Process()
+    package var process = ProcessValues()
 
     package init() {}
 
     /// All settings, in the order and under the headings of the reference page.
     package static let sections: [(title: String, settings: [NodeSetting])] = [
         ("General", generalSettings + Log.settings), ("Client API", API.settings),
-        ("Dashboard and metrics", HTTPServer.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
+        ("Dashboard and metrics", Monitoring.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
         ("Step limits", stepLimitSettings), ("Garbage collection and replication", cacheSettings),
         ("Integrity", Scrub.settings), ("Build history", historySettings), ("Frontends", frontendSettings),
         ("HTTP client", httpClientSettings), ("DNS and devices of steps", dnsAndDeviceSettings),
@@ -133,7 +133,7 @@ package struct NodeConfiguration: Sendable {
     }
 
     /// The HTTP server for the dashboard, metrics and health probes.
-    package struct HTTPServer: Sendable {
+    package struct Monitoring: Sendable {
         package var address = HTTPAddress.automatic
         package var dashboardURL: String?
 
@@ -257,7 +257,7 @@ package struct NodeConfiguration: Sendable {
                 help: "Run steps for this platform, in addition to those of detected emulators",
                 default: "the native platform"),
             Setting(
-                \.worker.entitlements, .set(.choice("entitlement")), .flag("allow-insecure-entitlement"),
+                \.worker.entitlements, .set(.entitlement), .flag("allow-insecure-entitlement"),
                 key: "insecure-entitlements",
                 help: "Allow an insecure entitlement: network.host, security.insecure or device"),
             Setting(
@@ -444,7 +444,7 @@ package struct NodeConfiguration: Sendable {
     ]
 
     /// Dependencies and values that the process supplies. Users cannot set them.
-    package struct Process: Sendable {
+    package struct ProcessValues: Sendable {
         /// The contents of `cluster.keyFile`, or nil without one.
         package var keys: ClusterKeyRing?
         /// The address that the HTTP server is bound to, or nil if it is off.

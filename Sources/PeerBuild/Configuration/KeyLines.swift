@@ -9,27 +9,27 @@ struct KeyLines {
         for (index, line) in text.lines.enumerated() {
             let trimmed = line.drop { $0 == " " || $0 == "\t" }
             if trimmed.hasPrefix("[") {
-                section = Self.parts(trimmed.drop { $0 == "[" }, until: "]")
+                section = Self.path(of: trimmed.drop { $0 == "[" }, until: "]")
                 remember(section, index + 1)
             } else if !trimmed.hasPrefix("#"), trimmed.contains("=") {
-                remember(section + Self.parts(trimmed, until: "="), index + 1)
+                remember(section + Self.path(of: trimmed), index + 1)
             }
         }
     }
 
     /// The line, counted from 1, of a key given by its path.
-    func line(of place: [String]) -> Int? { lines[place.map { $0.lowercased() }] }
+    func line(of key: [String]) -> Int? { lines[key.map { $0.lowercased() }] }
 
     /// A dotted key stands for each of its parents too, unless they have lines of their own.
-    private mutating func remember(_ place: [String], _ line: Int) {
-        for count in 1...max(1, place.count) where count <= place.count {
-            let prefix = place.prefix(count).map { $0.lowercased() }
+    private mutating func remember(_ key: [String], _ line: Int) {
+        for count in 1...max(1, key.count) where count <= key.count {
+            let prefix = key.prefix(count).map { $0.lowercased() }
             lines[prefix] = lines[prefix] ?? line
         }
     }
 
-    /// Splits a dotted key with its quotes.
-    private static func parts(_ text: Substring, until end: Character) -> [String] {
+    /// Splits a dotted key, which may have quoted parts.
+    static func path(of text: Substring, until end: Character = "=") -> [String] {
         var parts: [String] = []
         var current = ""
         var quote: Character?

@@ -1,0 +1,242 @@
+internal import Daemon
+internal import Foundation
+internal import GarbageCollection
+internal import GoFormats
+internal import Registry
+internal import Rootless
+internal import TOMLKit
+
+/// Reads a configuration file: TOML in the format of `buildkitd.toml`, with additional tables such as `[cluster]`.
+///
+/// It accepts the files that buildkitd accepts, and warns about each key that has no effect (see `BuildkitdKeys`). All
+/// errors are reported together, each with its line.
+struct ConfigurationFile {
+    private typealias Value = any TOMLValueConvertible
+
+    static let systemPath = "/etc/peerbuild/peerbuild.toml"
+    private static let bytesMax = 4 << 20
+    /// The settings by the path of their key, such as `["cluster", "slots"]`.
+    private static let settings = Dictionary(
+        uniqueKeysWithValues: NodeConfiguration.settings.flatMap { setting in
+            ([setting.key] + setting.aliases).map { (KeyLines.path(of: $0[...]), setting) }
+        })
+
+    private let path: String
+    private let lines: KeyLines
+    private let root: TOMLTable
+    private var values = SettingValues()
+    private var problems: [String] = []
+
+    /// Returns the existing files that a node reads without `--config`. Later ones override earlier ones.
+    static func defaultPaths(environment: [String: String], asBuildkitd: Bool) -> [String] {
+        let names = ["/peerbuild/peerbuild.toml"] + (asBuildkitd ? ["/buildkit/buildkitd.toml"] : [])
+        var directories = ["/etc"]
+        if UserDirectories.apply {
+            // Under systemd, /etc configures the system service. In a container, it configures this node.
+            if FileManager.default.fileExists(atPath: "/run/systemd/system") { directories = [] }
+            let home = environment["XDG_CONFIG_HOME"].flatMap { $0.hasPrefix("/") ? $0 : nil }
+            if let own = home ?? environment["HOME"].map({ $0 + "/.config" }) { directories.append(own) }
+        }
+        return names.flatMap { name in directories.map { $0 + name } }.filter(FileManager.default.fileExists(atPath:))
+    }
+
+    static func read(_ path: String) throws(ConfigurationError) -> SettingValues {
+        let descriptor = open(path, O_RDONLY | O_CLOEXEC)
+        let reason = descriptor < 0 ? String(cString: strerror(errno)) : "not a file of at most \(bytesMax) bytes"
+        var data: Data?
+        if descriptor >= 0 {
+            let file = FileHandle(fileDescriptor: descriptor, closeOnDealloc: true)
+            do { data = try file.read(upToCount: bytesMax + 1) ?? Data() } catch { data = nil }
+        }
+        guard let data, data.count <= bytesMax else {
+            throw ConfigurationError(problems: ["--config: cannot read \"\(path)\": \(reason)"])
+        }
+        return try parse(String(decoding: data, as: UTF8.self), path: path)
+    }
+
+    /// Parses TOML text. `path` appears in messages.
+    static func parse(_ text: String, path: String) throws(ConfigurationError) -> SettingValues {
+        let table: TOMLTable
+        do { table = try TOMLTable(string: text) } catch {
+            let reason = (error as? TOMLParseError).map { "line \($0.source.begin.line): \($0.description)" }
+            throw ConfigurationError(problems: ["\(path): \(reason ?? "\(error)")"], isUsage: true)
+        }
+        var file = ConfigurationFile(path: path, lines: KeyLines(text), root: table)
+        for (key, value) in entries(table) { file.read(value, at: [key]) }
+        file.rejectUnsupportedProtections()
+        guard file.problems.isEmpty else { throw ConfigurationError(problems: file.problems, isUsage: true) }
+        return file.values
+    }
+
+    private init(path: String, lines: KeyLines, root: TOMLTable) {
+        self.path = path
+        self.root = root
+        self.lines = lines
+    }
+
+    // MARK: Tables
+
+    /// The worker table that buildkitd would build with.
+    private var workerName: String { lookUp(["worker", "oci", "enabled"])?.bool == false ? "containerd" : "oci" }
+
+    private mutating func read(_ value: Value, at key: [String]) {
+        // Settings are declared under `worker.oci`, and apply to whichever worker table is in use.
+        var declared = key
+        if key.count > 1, key[0] == "worker" {
+            guard key[1] == workerName else {
+                if lookUp(key + ["enabled"])?.bool != false { reportUnknown(key) }
+                return
+            }
+            declared[1] = "oci"
+        }
+        if let setting = Self.settings[declared] { return set(setting, value, key) }
+        switch declared {
+        case ["debug"], ["trace"]:
+            if value.bool == nil { problems.append("\(origin(key)) must be true or false") }
+            if value.bool == true, !isSet(["log", "level"]) { values.set(\.log.level, key, origin: origin(key)) }
+        case ["registry"]:
+            for (host, value) in table(value, key).map(Self.pairs) ?? [] { readRegistry(value, key + [host]) }
+        case ["worker", "oci", "gcpolicy"]: readPolicies(value, key)
+        case ["worker", "oci", "enabled"]: break
+        case _ where Self.settings.keys.contains { $0.starts(with: declared) }:
+            for (name, value) in table(value, key).map(Self.entries) ?? [] { read(value, at: key + [name]) }
+        default: reportUnknown(key)
+        }
+    }
+
+    private mutating func set(_ setting: NodeSetting, _ value: Value, _ key: [String]) {
+        guard var texts = texts(value, key) else { return }
+        if Self.belongsToBuildkitd(key) {
+            let translated = BuildkitdKeys.translate(texts, of: setting)
+            texts = translated.texts
+            if let warning = translated.warning { values.warnings.append("\(origin(key)): \(warning)") }
+        }
+        values.set(setting.property, texts, origin: origin(key), isFromFile: true)
+    }
+
+    private mutating func readRegistry(_ value: Value, _ key: [String]) {
+        var registry = RegistryHostConfiguration()
+        for (name, value) in table(value, key).map(Self.entries) ?? [] {
+            guard name == "keypair" else {
+                assign(value, key + [name], to: &registry, NodeConfiguration.registrySettings)
+                continue
+            }
+            for pair in value.array?.map({ $0.table }) ?? [nil] {
+                guard let keyFile = pair?["key"]?.string, let certificate = pair?["cert"]?.string else {
+                    problems.append("\(origin(key + [name])) must be an array of tables, each with key and cert")
+                    continue
+                }
+                registry.keyPairs.append(.init(key: keyFile, certificate: certificate))
+            }
+        }
+        values.registries[key[1]] = registry
+    }
+
+    private mutating func readPolicies(_ value: Value, _ key: [String]) {
+        guard let array = value.array, array.allSatisfy({ $0.table != nil }) else {
+            return problems.append("\(origin(key)) must be tables, each written [[\(key.joined(separator: "."))]]")
+        }
+        for table in array.compactMap({ $0.table }) {
+            var policy = DiskLimits.Policy()
+            for (name, value) in Self.entries(table) {
+                assign(value, key + [name], to: &policy, NodeConfiguration.gcPolicySettings)
+            }
+            do throws(FilterError) { _ = try UsageFilter(policy.filters) } catch {
+                // Without its filters, the policy would evict more than it should.
+                values.warnings.append("\(origin(key + ["filters"])): \(error); this policy is ignored")
+                continue
+            }
+            values.gcPolicies = (values.gcPolicies ?? []) + [policy]
+        }
+    }
+
+    /// Parses one key of a registry or GC policy table into `root`.
+    private mutating func assign<Root>(_ value: Value, _ key: [String], to root: inout Root, _ known: [Setting<Root>]) {
+        guard let setting = known.first(where: { ([$0.key] + $0.aliases).contains(key[key.count - 1]) }) else {
+            return reportUnknown(key)
+        }
+        guard let texts = texts(value, key) else { return }
+        problems += setting.apply(BuildkitdKeys.normalize(texts, setting.syntax), to: &root, origin: origin(key))
+    }
+
+    // MARK: Unsupported keys
+
+    private static func belongsToBuildkitd(_ key: [String]) -> Bool {
+        key.count == 1 || BuildkitdKeys.tables.contains(key[0])
+    }
+
+    /// Reports a key that is not a setting: an error in PeerBuild's own tables, and a warning elsewhere.
+    private mutating func reportUnknown(_ key: [String]) {
+        guard Self.belongsToBuildkitd(key) else { return problems.append("\(origin(key)) is not a known key") }
+        guard let name = key.last, BuildkitdKeys.unsupported.contains(name) || name == "containerd" else {
+            return values.warnings.append("\(origin(key)) is not a known key and is ignored")
+        }
+        let isDefault = name == "snapshotter" && ["auto", "overlayfs"].contains(lookUp(key)?.string)
+        if isSet(key), !isDefault { values.warnings.append("\(origin(key)) has no effect in PeerBuild") }
+    }
+
+    private mutating func rejectUnsupportedProtections() {
+        for (key, feature) in BuildkitdKeys.protections(worker: workerName) where isSet(key) {
+            problems.append(
+                "\(origin(key)): PeerBuild does not support \(feature), and ignoring this key would weaken security; "
+                    + "remove it to run without")
+        }
+    }
+
+    // MARK: Values
+
+    /// Returns the entries of a table of settings, with the keys in their documented spelling.
+    private static func entries(_ table: TOMLTable) -> [(String, Value)] {
+        pairs(table).map { (BuildkitdKeys.spelling(of: $0.0), $0.1) }.sorted { $0.0 < $1.0 }
+    }
+
+    /// Returns the entries of a table whose keys the user chooses.
+    private static func pairs(_ table: TOMLTable) -> [(String, Value)] {
+        table.keys.sorted().compactMap { key in table[key].map { (key, $0) } }
+    }
+
+    private func lookUp(_ key: [String]) -> Value? {
+        var found: Value? = root
+        for name in key { found = found?.table.flatMap { Self.entries($0).first { $0.0 == name }?.1 } }
+        return found
+    }
+
+    private func isSet(_ key: [String]) -> Bool { lookUp(key).map { !Self.isZero($0) } ?? false }
+
+    /// Whether the value is Go's zero value, which buildkitd treats like a missing key.
+    private static func isZero(_ value: Value) -> Bool {
+        if let table = value.table { return pairs(table).allSatisfy { isZero($0.1) } }
+        return value.array?.isEmpty ?? ["", "0", "false"].contains(scalar(value))
+    }
+
+    private func origin(_ key: [String]) -> String {
+        let line = lines.line(of: key).map { ":\($0)" } ?? ""
+        return "\(path)\(line): \(key.joined(separator: "."))"
+    }
+
+    private mutating func table(_ value: Value, _ key: [String]) -> TOMLTable? {
+        if let table = value.table { return table }
+        problems.append("\(origin(key)) must be a table, written [\(key.joined(separator: "."))]")
+        return nil
+    }
+
+    /// Converts a scalar, an array of strings, or a table of strings (as `KEY=VALUE`) to texts.
+    private mutating func texts(_ value: Value, _ key: [String]) -> [String]? {
+        let texts: [String?] =
+            if let array = value.array {
+                array.map { $0.string }
+            } else if let table = value.table {
+                Self.pairs(table).map { name, value in value.string.map { "\(name)=\($0)" } }
+            } else {
+                [Self.scalar(value)]
+            }
+        if !texts.contains(nil) { return texts.compactMap(\.self) }
+        problems.append("\(origin(key)) must be a string, a number or an array of strings")
+        return nil
+    }
+
+    private static func scalar(_ value: Value) -> String? {
+        if let number = value.double { return "\(number)" }
+        return value.string ?? value.int.map(String.init) ?? value.bool.map(String.init)
+    }
+}

@@ -1,0 +1,192 @@
+internal import ClusterModel
+internal import ControlAPI
+internal import Daemon
+internal import Execution
+internal import Foundation
+internal import GarbageCollection
+internal import Interfaces
+internal import Registry
+internal import Rootless
+internal import Sodium
+internal import Worker
+
+/// A node's parsed and validated configuration, with the sources of its values.
+struct LoadedConfiguration {
+    static let defaultRoot = UserDirectories.current?.root ?? NodeConfiguration().root
+    static let defaultSocket = "unix://" + (UserDirectories.current?.socket ?? "/run/peerbuild/peerbuild.sock")
+
+    private(set) var configuration = NodeConfiguration()
+    private(set) var values: SettingValues
+    /// The configuration files that were read.
+    let files: [String]
+    /// Whether a file asks for a client address without authentication. buildkitd allows that, so it is only a warning.
+    private(set) var allowsExposedClients = false
+    private var problems: [String] = []
+
+    var warnings: [String] { values.warnings }
+
+    /// Parses the values, adds the defaults and checks the rules that involve several settings.
+    ///
+    /// - Throws: an error that lists all problems.
+    init(_ given: SettingValues, files: [String] = [], hostName: String = Self.hostName) throws(ConfigurationError) {
+        var defaults = SettingValues()
+        defaults.set(\.name, [hostName], origin: nil)
+        defaults.set(\.root, [Self.defaultRoot], origin: nil)
+        defaults.set(\.api.addresses, [Self.defaultSocket], origin: nil)
+        defaults.set(\.worker.slots, ["\(min(CPULimit.count, NodeConfiguration.slotsRange.upperBound))"], origin: nil)
+        if given[\.cluster.keyFile] != nil {
+            defaults.set(\.cluster.bind, ["0.0.0.0:\(configuration.cluster.bind.port)"], origin: nil)
+        }
+        values = given.overriding(defaults)
+        self.files = files
+
+        for setting in NodeConfiguration.settings {
+            guard let value = values[setting.property] else { continue }
+            let origin = value.origin ?? setting.flag.map { "--" + $0 } ?? setting.key
+            problems += setting.apply(value.texts, to: &configuration, origin: origin)
+        }
+        configuration.registries = values.registries
+        configuration.disk.policies = values.gcPolicies
+        applyBuildkitdRules()
+        checkCluster()
+        checkCacheLimits()
+        checkClientAccess()
+        guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }
+    }
+
+    private static var hostName: String {
+        var buffer = [CChar](repeating: 0, count: 256)
+        guard gethostname(&buffer, buffer.count - 1) == 0 else { return "node" }
+        return String(decoding: buffer.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
+    }
+
+    // MARK: Rules that involve several settings
+
+    private mutating func applyBuildkitdRules() {
+        // max-parallelism is a hard limit.
+        if let origin = values[\.worker.slots]?.origin, origin.hasSuffix(".max-parallelism"),
+            values[\.worker.spareSlots] == nil
+        {
+            configuration.worker.spareSlots = 0
+            values.set(\.worker.spareSlots, ["0"], origin: origin)
+        }
+        if configuration.worker.disablesDevices { configuration.devices.directories = [] }
+        // buildkitd lets steps reach the network only through its recording proxy. A node has no such proxy.
+        if configuration.worker.requiresProxyNetwork, let origin = values[\.worker.requiresProxyNetwork]?.origin {
+            configuration.worker.networkMode = .none
+            configuration.worker.entitlements.remove(.networkHost)
+            values.set(\.worker.networkMode, ["none"], origin: origin)
+            values.warnings.append(
+                "\(origin): PeerBuild has no recording proxy, so steps on this node get no network; "
+                    + "remove the key to give them direct access")
+        }
+    }
+
+    private mutating func checkCluster() {
+        let cluster = configuration.cluster
+        if cluster.keyFile == nil, !cluster.bind.isLoopback {
+            reject(\.cluster.bind, "needs --cluster-key-file; without a key, a node listens only on loopback")
+        }
+        if cluster.advertise.count > NodeConfiguration.advertiseMax {
+            reject(\.cluster.advertise, "has more than \(NodeConfiguration.advertiseMax) addresses")
+        }
+    }
+
+    private mutating func checkCacheLimits() {
+        // Percentages can be compared only once the size of the disk is known.
+        guard case .bytes(let reserved)? = configuration.disk.reserved,
+            case .bytes(let maximum)? = configuration.disk.maximum,
+            reserved > maximum, values[\.disk.reserved]?.isFromFile != true
+        else { return }
+        reject(\.disk.reserved, "is more than --cache-max")
+    }
+
+    private mutating func checkClientAccess() {
+        let api = configuration.api
+        // buildkitd.toml may omit the CA. With flags, that is more likely a mistake.
+        let isComplete = api.tls != nil && (api.tlsCA != nil || values[\.api.tlsCertificate]?.isFromFile == true)
+        if !isComplete, (api.tlsCA ?? api.tlsCertificate ?? api.tlsKey) != nil {
+            problems.append("--tlscacert, --tlscert and --tlskey must be used together")
+        }
+        guard !api.authenticatesClients, !api.isInsecure else { return }
+        let exposed = "is reachable from other machines: set --tlscacert, --tlscert and --tlskey, or --insecure"
+        let source = values[\.api.addresses]
+        let origin = source?.origin ?? "--addr"
+        for address in api.tcpAddresses where !address.isLoopback {
+            // In a cluster, the address would also expose the other nodes.
+            guard source?.isFromFile == true, configuration.cluster.keyFile == nil else {
+                problems.append("\(origin): \"tcp://\(address)\" \(exposed)")
+                continue
+            }
+            allowsExposedClients = true
+            values.warnings.append(
+                "\(origin): anyone who reaches tcp://\(address) can run builds; set ca, cert and key in [grpc.tls]")
+        }
+        if configuration.http.address.requested?.isLoopback == false { reject(\.http.address, exposed) }
+    }
+
+    private mutating func reject(_ property: SettingValues.Property, _ reason: String) {
+        let value = values[property]
+        problems.append("\(value?.origin ?? "default"): \"\(value?.texts.joined(separator: ",") ?? "")\" \(reason)")
+    }
+}
+
+extension NodeConfiguration {
+    /// Returns the configuration to start a node with: reads the cluster key and fills in `process`.
+    func prepared() throws -> NodeConfiguration {
+        var result = self
+        result.process.keys = try cluster.keyFile.map(Self.readKeys)
+        result.process.checkCertificates = { [tls = api.tls, registries] in
+            (tls?.diagnose() ?? []) + registries.sorted { $0.key < $1.key }.flatMap { $1.diagnose(host: $0) }
+        }
+        result.process.treeSender = ClientTreeSender()
+        result.process.version = PeerBuildCommand.version
+        result.process.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))
+        result.process.randomSeed = RandomBytes.seed()
+        // As in BuildKit: containers that need --no-process-sandbox have no /dev/net/tun either.
+        if worker.networkMode == .automatic, worker.sharesPIDNamespace, ContainerExecutor.isRootless {
+            result.worker.networkMode = .host
+        }
+        return result
+    }
+
+    private static func readKeys(from file: String) throws -> ClusterKeyRing {
+        do {
+            return try ClusterKeyRing(file: file)
+        } catch SodiumError.file(_, _, let code, let text) {
+            let remedy =
+                code == ENOENT
+                ? "copy it from another node, or create the first key with `(umask 077; peerbuild keygen > \(file))`"
+                : "make the node's user the owner of the file, with mode 600"
+            throw ConfigurationError(problems: ["--cluster-key-file: \(file) cannot be read (\(text)); \(remedy)"])
+        }
+    }
+}
+
+extension NodeConfiguration.API {
+    var serverAddresses: [APIAddress] {
+        addresses.map { address in
+            switch address {
+            case .unix(let path): .unix(path: path)
+            case .tcp(let address): .tcp(host: address.host, port: address.port)
+            }
+        }
+    }
+
+    var tls: APITLS? {
+        guard let tlsCertificate, let tlsKey else { return nil }
+        return APITLS(authority: tlsCA, certificate: tlsCertificate, key: tlsKey)
+    }
+}
+
+extension RegistryHostConfiguration {
+    /// Warns about certificate files that cannot be read. Like buildkitd, a node starts without them.
+    fileprivate func diagnose(host: String) -> [Finding] {
+        let paths = ca + keyPairs.flatMap { [$0.certificate, $0.key] } + tlsDirectories
+        return paths.filter { !FileManager.default.isReadableFile(atPath: $0) }.map {
+            Finding(
+                .warning, .certificates, "registry.\"\(host)\" refers to \($0), which cannot be read",
+                remedy: "correct the path in the configuration file, or create the file")
+        }
+    }
+}
