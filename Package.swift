@@ -19,12 +19,11 @@ let core = own + [.unsafeFlags(["-O", "-assert-config", "Debug"], .when(configur
 
 /// Swift's runtime as a part of the executable: as libraries it costs each start 12,000 look-ups of symbols.
 ///
-/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs. Constants lie in
-/// one segment with the code, so that a node releases both after its start (`StartupCode`).
+/// Objects that were compiled for the shared Foundation do not name the archives that the static one needs.
 let staticRuntime: LinkerSetting = .unsafeFlags(
     [
         "-static-stdlib", "-use-ld=lld", "-lCoreFoundation", "-l_FoundationICU", "-l_FoundationCShims",
-        "-l_FoundationCollections", "-lswiftSynchronization", "-Xlinker", "--no-rosegment",
+        "-l_FoundationCollections", "-lswiftSynchronization",
     ], .when(configuration: .release))
 
 let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")

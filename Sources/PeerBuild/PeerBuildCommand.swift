@@ -38,7 +38,6 @@ struct PeerBuildCommand: AsyncParsableCommand {
             if CommandLine.arguments.dropFirst().first == "help", let text = advice.unknownCommand {
                 throw ValidationError(text)
             }
-            if let build = plainBuild { return try await build.run() }
             var command = try parseAsRoot(arguments)
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()
@@ -55,12 +54,6 @@ struct PeerBuildCommand: AsyncParsableCommand {
         let all = CommandLine.arguments.dropFirst()
         guard let command = all.first, command == "build" || command == "b" else { return Array(all) }
         return [command] + BuildxSyntax.normalized(Array(all.dropFirst()))
-    }
-
-    /// A `build` without a fault, parsed without a look at the options of all other commands.
-    private static var plainBuild: BuildCommand? {
-        guard CommandLine.arguments.dropFirst().first == "build" else { return nil }
-        return try? BuildCommand.parse(Array(arguments.dropFirst()))
     }
 
     private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }

@@ -29,7 +29,7 @@ extension ClusterMountTests {
 
     /// A cluster whose nodes take no spares unless `change` says so.
     static func with(
-        _ count: Int, change: (inout NodeParameters) -> Void = { _ in },
+        _ count: Int, change: (inout NodeConfiguration) -> Void = { _ in },
         _ body: @Sendable (TestCluster) async throws -> Void
     ) async throws {
         try await TestCluster.with(

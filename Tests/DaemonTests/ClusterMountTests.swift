@@ -264,7 +264,7 @@ struct ClusterMountTests {
     }
 
     @Test func `a build without the cache begins anew once, and local mounts neither come nor go`() async throws {
-        let local: (inout NodeParameters) -> Void = { if $0.name == "n1" { $0.keepLocal(cacheMounts: ["own*"]) } }
+        let local: (inout NodeConfiguration) -> Void = { if $0.name == "n1" { $0.mounts.local = ["own*"] } }
         try await Self.with(2, change: local) { cluster in
             let seen = [
                 try await Self.run("echo > old; echo *", at: 0, cluster),

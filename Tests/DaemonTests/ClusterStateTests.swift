@@ -32,7 +32,7 @@ struct ClusterStateTests {
         async throws
     {
         let names = ["nobody.invalid:7946", "no name at all"]
-        try await TestCluster.with(1, change: { $0.join = names }) { cluster in
+        try await TestCluster.with(1, change: { $0.cluster.join = names }) { cluster in
             let (node, log) = (cluster.nodes[0], cluster.logs[0])
             try await TestCluster.wait("each was tried three times") {
                 await node.gossip().counters["seedsUnresolved"] ?? 0 >= 3 * UInt64(names.count)
@@ -54,8 +54,8 @@ struct ClusterStateTests {
         try await TestCluster.with(
             2,
             change: {
-                $0.wallClock = readWall
-                $0.join.append("no name at all")
+                $0.process.wallClock = readWall
+                $0.cluster.join.append("no name at all")
             }
         ) { cluster in
             for node in cluster.nodes {
@@ -100,7 +100,7 @@ struct ClusterStateTests {
 
     @Test func `a key that is found on its node is published again, though the budget was for others`() async throws {
         // Some 16 keys.
-        try await TestCluster.with(2, change: { $0.mapBudget = 18 }) { cluster in
+        try await TestCluster.with(2, change: { $0.cluster.mapBudget = 18 }) { cluster in
             let (owner, reader) = (cluster.nodes[0], cluster.nodes[1])
             let keys = (0..<40).map { CacheKey(Digest.of(Array("key \($0)".utf8))) }
             var entries: [MapEntry] = []
@@ -161,7 +161,7 @@ struct ClusterStateTests {
             }
         ) { cluster in
             let (coordinator, late) = (cluster.nodes[0], cluster.nodes[1])
-            #expect(coordinator.settings.keys.mapKey != late.settings.keys.mapKey)
+            #expect(coordinator.settings.process.keys?.mapKey != late.settings.process.keys?.mapKey)
             let definition = try TestGraph.chain(["echo 1 > /1"])
             let handle = try await coordinator.builds.beginBuild(
                 BuildRequest(reference: "b", session: cluster.session("s")))

@@ -32,12 +32,12 @@ struct ConstraintTests {
         return await cluster.nodes[0].report(ofBuild: name)?.vertices.first { $0.outcome == .executed }?.node
     }
 
-    private static func allowEntitlements(_ parameters: inout NodeParameters) {
-        parameters.entitlements = ["n1": ["network.host"], "n2": ["security.insecure"]][parameters.name] ?? []
+    private static func allowEntitlements(_ parameters: inout NodeConfiguration) {
+        parameters.worker.entitlements = ["n1": ["network.host"], "n2": ["security.insecure"]][parameters.name] ?? []
     }
 
-    private static func addLabels(_ parameters: inout NodeParameters) {
-        parameters.labels = ["n1": ["disk": "hdd", "zone": "a"], "n2": ["disk": "nvme"]][parameters.name] ?? [:]
+    private static func addLabels(_ parameters: inout NodeConfiguration) {
+        parameters.worker.labels = ["n1": ["disk": "hdd", "zone": "a"], "n2": ["disk": "nvme"]][parameters.name] ?? [:]
     }
 
     @Test func `a privileged step runs on a node that allows it, whichever node coordinates`() async throws {
@@ -159,9 +159,9 @@ struct ConstraintTests {
 
     @Test func `one build runs the steps of two platforms at once, each on its native node`() async throws {
         let foreign = Platform(os: "linux", architecture: "s390x")
-        let change = { @Sendable (parameters: inout NodeParameters) in
+        let change = { @Sendable (parameters: inout NodeConfiguration) in
             // n0 declares the foreign platform as an emulated one.
-            parameters.platforms = parameters.name == "n0" ? [.host, foreign] : [foreign]
+            parameters.worker.platforms = parameters.name == "n0" ? [.host, foreign] : [foreign]
         }
         try await TestCluster.with(2, change: change) { cluster in
             #expect(cluster.nodes[1].builds.worker.platforms.prefix(1) == [foreign])
@@ -191,8 +191,8 @@ struct ConstraintTests {
     }
 
     @Test func `a node without a step network gets only the steps that need none`() async throws {
-        let change = { @Sendable (parameters: inout NodeParameters) in
-            parameters.networkMode = parameters.name == "n0" ? .none : .host
+        let change = { @Sendable (parameters: inout NodeConfiguration) in
+            parameters.worker.networkMode = parameters.name == "n0" ? .none : .host
         }
         try await TestCluster.with(2, change: change) { cluster in
             let isolated = try await executor("a", cluster) { $0.exec.network = .none }

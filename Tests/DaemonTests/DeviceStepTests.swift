@@ -34,7 +34,7 @@ struct DeviceStepTests {
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(atPath: directory) }
         try Data(Self.card.utf8).write(to: URL(filePath: directory + "/card.yaml"))
-        let change = { @Sendable (parameters: inout NodeParameters) in
+        let change = { @Sendable (parameters: inout NodeConfiguration) in
             parameters.devices = DeviceSettings(directories: parameters.name == "n1" ? [directory] : [])
         }
         try await TestCluster.with(2, change: change) { cluster in

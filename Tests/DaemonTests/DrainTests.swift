@@ -167,8 +167,8 @@ struct DrainTests {
     @Test func `a root of a newer or damaged version is refused, and keeps its layers`() throws {
         let root = NSTemporaryDirectory() + "peerbuild-root-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
-        let parameters = NodeParameters(
-            name: "a", root: root, bind: PeerAddress(host: "127.0.0.1", port: 0), keys: try .withoutKey())
+        var parameters = NodeConfiguration()
+        (parameters.name, parameters.root) = ("a", root)
         func refusal() -> String {
             do { _ = try NodeRoot(parameters, Logger(label: "a") { _ in LogLines() }) } catch { return "\(error)" }
             return ""

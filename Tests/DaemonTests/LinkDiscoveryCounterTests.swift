@@ -7,7 +7,7 @@ import Testing
 struct LinkDiscoveryCounterTests {
     @Test(arguments: [false, true])
     func `status counts what is no DNS on the links`(usesMulticastDNS: Bool) async throws {
-        try await TestCluster.with(1, change: { $0.usesMulticastDNS = usesMulticastDNS }) { cluster in
+        try await TestCluster.with(1, change: { $0.cluster.usesMulticastDNS = usesMulticastDNS }) { cluster in
             let node = cluster.nodes[0]
             #expect((node.peers.discovery != nil) == usesMulticastDNS)
             #expect(await node.gossip().counters["mdns.malformed"] != nil)

@@ -49,7 +49,7 @@ struct NodeFaultTests {
     {
         let runtime = try Runtime()
         defer { runtime.remove() }
-        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.runtimePath = runtime.path } }) { cluster in
+        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.worker.runtimePath = runtime.path } }) { cluster in
             let (coordinator, sick) = (cluster.nodes[0], cluster.nodes[1])
             try await coordinator.setDraining(node: "n0", true)
             try await build("echo 1 > /1", at: coordinator, cluster)
@@ -81,7 +81,7 @@ struct NodeFaultTests {
         let runtime = try Runtime()
         defer { runtime.remove() }
         try runtime.breakDown()
-        try await TestCluster.with(2, change: { $0.runtimePath = runtime.path }) { cluster in
+        try await TestCluster.with(2, change: { $0.worker.runtimePath = runtime.path }) { cluster in
             let error = await #expect(throws: BuildError.self) {
                 try await build("echo 1 > /1", at: cluster.nodes[0], cluster)
             }

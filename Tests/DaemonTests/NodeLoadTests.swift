@@ -56,13 +56,13 @@ struct NodeLoadTests {
             let age = try #require(view.loadAgeSeconds)
             #expect(age >= 0)
             let member = try #require(one.cluster.livePeers.first)
-            #expect(Int(member.load.platform) == other.settings.platforms.firstIndex(of: .host))
+            #expect(Int(member.load.platform) == other.settings.worker.platforms.firstIndex(of: .host))
         }
     }
 
     @Test(arguments: [512, 1_400])
     func `nodes with packets of another size know each other's keys`(limit: Int) async throws {
-        try await TestCluster.with(3, change: { $0.packetLimit = limit }) { cluster in
+        try await TestCluster.with(3, change: { $0.cluster.packetLimit = limit }) { cluster in
             let coordinator = cluster.nodes[0]
             let handle = try await coordinator.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let definition = try TestGraph.chain(["echo 1 > /1"])
@@ -103,7 +103,7 @@ struct NodeLoadTests {
         let readWall: @Sendable () -> Duration = {
             ahead.withLock { $0 } + origin.duration(to: .now)
         }
-        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.wallClock = readWall } }) { cluster in
+        try await TestCluster.with(2, change: { if $0.name == "n1" { $0.process.wallClock = readWall } }) { cluster in
             let (coordinator, restored) = (cluster.nodes[0], cluster.nodes[1])
             let boot = try #require(coordinator.cluster.livePeers.first).bootID
             ahead.withLock { $0 += .seconds(20) }

@@ -68,8 +68,8 @@ struct PullingTests {
     }
 
     @Test func `a home keeps a result where it is while it waits for another branch`() async throws {
-        let change = { @Sendable (parameters: inout NodeParameters) in
-            parameters.leaseRenewalPeriod = .milliseconds(50)
+        let change = { @Sendable (parameters: inout NodeConfiguration) in
+            parameters.process.leaseRenewalInterval = .milliseconds(50)
         }
         try await TestCluster.with(2, change: change) { cluster in
             let (coordinator, executor) = (cluster.nodes[0], cluster.nodes[1])

@@ -15,7 +15,7 @@ import Testing
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ServingLimitTests {
     @Test func `a pull beyond the cap hears that it waits, and gets its layer when its turn comes`() async throws {
-        try await TestCluster.with(2, change: { $0.servedTransfersMax = 1 }) { cluster in
+        try await TestCluster.with(2, change: { $0.cluster.servedTransfersMax = 1 }) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
             let work = try holder.parts.snapshots.prepare(over: .scratch)
             try Data(repeating: 7, count: 300_000).write(to: URL(fileURLWithPath: work.path + "/file"))

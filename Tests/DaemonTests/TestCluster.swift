@@ -27,7 +27,7 @@ struct TestCluster: Sendable {
     /// Runs `body` with `count` nodes that know each other; takes everything down afterwards.
     static func with(
         _ count: Int, slots: Int = 2, keys: (Int) throws -> ClusterKeyRing = { _ in try .withoutKey() },
-        change: (inout NodeParameters) -> Void = { _ in }, _ body: @Sendable (TestCluster) async throws -> Void
+        change: (inout NodeConfiguration) -> Void = { _ in }, _ body: @Sendable (TestCluster) async throws -> Void
     ) async throws {
         let root = NSTemporaryDirectory() + "peerbuild-nodes-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
@@ -35,14 +35,15 @@ struct TestCluster: Sendable {
         var nodes: [Node] = []
         let logs = (0..<count).map { _ in LogLines() }
         for number in 0..<count {
-            var parameters = NodeParameters(
-                name: "n\(number)", root: "\(root)/n\(number)", bind: PeerAddress(host: "127.0.0.1", port: 0),
-                keys: try keys(number))
-            parameters.slots = slots
+            var parameters = NodeConfiguration()
+            (parameters.name, parameters.root) = ("n\(number)", "\(root)/n\(number)")
+            parameters.cluster.bind.port = 0
+            parameters.process.keys = try keys(number)
+            parameters.worker.slots = slots
             parameters.httpLimits.retry = .seconds(1)
-            parameters.seed = UInt64(number)
-            parameters.startSeconds = UInt32(Date().timeIntervalSince1970)
-            parameters.join = nodes.first.map { [$0.peerAddress] } ?? []
+            parameters.process.randomSeed = UInt64(number)
+            parameters.process.startSeconds = UInt32(Date().timeIntervalSince1970)
+            parameters.cluster.join = nodes.first.map { [$0.peerAddress] } ?? []
             change(&parameters)
             nodes.append(
                 try await Node(parameters, logger: Logger(label: "n\(number)") { _ in logs[number] }))

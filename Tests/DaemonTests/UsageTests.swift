@@ -94,7 +94,7 @@ struct UsageTests {
     }
 
     @Test func `a result that a build has just found stays, and so does its record`() async throws {
-        try await TestCluster.with(1, change: { $0.settlingTime = .seconds(2) }) { cluster in
+        try await TestCluster.with(1, change: { $0.process.evictionDelay = .seconds(2) }) { cluster in
             let node = cluster.nodes[0]
             try await build(["echo 1 > /one"], at: node, "b", cluster)
             let result = try #require(try await node.diskUsage().records.first { $0.text.contains("echo") })

@@ -28,9 +28,13 @@ extension EndToEnd {
                     launcher + [try TestNode.binary(), "node", "--check-config", "--slots", "3"])
                 #expect(check.status == 0 && check.errors.contains(":4: grpc.debugAddress has no effect"), "\(check)")
                 #expect(check.errors.contains("/no/such.pem, which cannot be read"), "\(check)")
-                for line in ["runtime = crun  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example"] {
+                for line in ["binary = \"crun\"  # /etc/peerbuild/peerbuild.toml:6", "slots = 3  # --slots", "m.example"] {
                     #expect(check.output.contains(line), "\(check.output)")
                 }
+
+                let missing = try await workspace.run(
+                    [try TestNode.binary(), "node", "--check-config", "--runtime", "/no/crun"])
+                #expect(missing.status == 1 && missing.errors.contains("/no/crun"), "\(missing)")
 
                 let node = try TestNode("a", in: workspace, keyFile: nil, launcher: launcher)
                 try await node.start()

@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Daemon
 internal import ArgumentParser
 internal import GarbageCollection
 internal import Foundation
@@ -6,10 +8,10 @@ internal import Testing
 @testable internal import PeerBuild
 
 @Suite struct BuildkitdArgumentsTests {
-    private static func configuration(_ line: String, inherited: [String] = []) throws -> NodeConfiguration {
+    private static func configuration(_ line: String, inherited: [String] = []) throws -> LoadedConfiguration {
         let flags = try BuildkitdArguments(line.split(separator: " ").map(String.init))
         return try NodeCommand.parse(flags.passed)
-            .resolved(environment: [:], inherited: inherited, as: flags)
+            .load(environment: [:], inherited: inherited, as: flags)
     }
 
     @Test func `the flags of buildkitd become settings, and those without effect get a remark`() throws {
@@ -20,15 +22,21 @@ internal import Testing
             --oci-worker-gc-keepstorage 10,,30 --oci-worker-labels a=b --oci-worker-no-process-sandbox \
             --oci-worker-snapshotter native -name=n --join seed:1
             """)
-        var expected = try Self.configuration("--name n --join seed:1 --log-level debug --slots 3 --spare-slots 0")
-        expected.entitlements = [.securityInsecure, .networkHost, .device]
-        expected.labels = ["a": "b"]
-        expected.disk.collects = false
-        (expected.disk.reserved, expected.disk.maximum) = (.bytes(10_000_000), .bytes(30_000_000))
-        expected.sharesPIDNamespace = true
-        expected.remarks = ["--oci-worker-snapshotter has no effect in PeerBuild"]
-        #expect(read == expected)
-        #expect(read.root == BuildkitdArguments.root)
+        let configuration = read.configuration
+        #expect(configuration.name == "n")
+        #expect(configuration.root == BuildkitdArguments.root)
+        #expect(configuration.cluster.join == ["seed:1"])
+        #expect(configuration.log.level == .debug)
+        #expect(configuration.worker.slots == 3)
+        #expect(configuration.worker.spareSlots == 0)
+        #expect(configuration.worker.entitlements == [.securityInsecure, .networkHost, .device])
+        #expect(configuration.worker.labels == ["a": "b"])
+        #expect(configuration.worker.sharesPIDNamespace)
+        #expect(!configuration.disk.collects)
+        #expect(configuration.disk.reserved == .bytes(10_000_000))
+        #expect(configuration.disk.minimumFree == nil)
+        #expect(configuration.disk.maximum == .bytes(30_000_000))
+        #expect(read.warnings == ["--oci-worker-snapshotter has no effect in PeerBuild"])
     }
 
     @Test(arguments: [
@@ -36,12 +44,12 @@ internal import Testing
         "--containerd-worker=true", "--debug=perhaps", "--oci-worker-gc-keepstorage 1,2,3,4", "--addr", "--addr fd://",
     ])
     func `a flag that a node cannot follow is refused`(line: String) {
-        #expect(throws: NodeConfigurationError.self) { try Self.configuration(line) }
+        #expect(throws: ConfigurationError.self) { try Self.configuration(line) }
     }
 
     @Test func `inherited sockets are served once, and checked like other addresses`() throws {
         let read = try Self.configuration("--addr fd://,unix:///a,unix:///b", inherited: ["unix:///b"])
-        #expect(read.addresses.map(\.description) == ["unix:///b", "unix:///a"])
-        #expect(throws: NodeConfigurationError.self) { try Self.configuration("", inherited: ["tcp://[::]:1234"]) }
+        #expect(read.configuration.api.addresses.map(\.description) == ["unix:///b", "unix:///a"])
+        #expect(throws: ConfigurationError.self) { try Self.configuration("", inherited: ["tcp://[::]:1234"]) }
     }
 }

@@ -1,3 +1,6 @@
+internal import History
+internal import ClusterModel
+internal import Daemon
 internal import ArgumentParser
 internal import GarbageCollection
 internal import Foundation
@@ -9,9 +12,7 @@ internal import Worker
 
 /// Files that buildkitd v0.32 accepts (`cmd/buildkitd/config`).
 @Suite struct BuildkitdFileTests {
-    private static func read(_ text: String) throws -> NodeConfiguration {
-        try ConfigurationFile.settings(in: text, path: "f").configuration(hostName: "h")
-    }
+    private static func read(_ text: String) throws -> LoadedConfiguration { try LoadedConfiguration(toml: text) }
 
     @Test(arguments: [
         "root = ''\ntrace = false\nproxyNetwork = false\nprovenanceEnvDir = ''\ninsecure-entitlements = []",
@@ -23,7 +24,9 @@ internal import Worker
         "[cdi]\nspecDirs = []", "[cache.gha.verify]\nrequired = false", "[otel]\n[system]",
     ])
     func `values that mean the default change nothing and give no warning`(text: String) throws {
-        #expect(try Self.read(text) == Self.read(""))
+        let read = try Self.read(text)
+        #expect(try read.effectiveLines == Self.read("").effectiveLines)
+        #expect(read.warnings.isEmpty)
     }
 
     @Test(arguments: [
@@ -35,10 +38,9 @@ internal import Worker
         "[worker.oci]\nbridgeSubnet = '10.0.0.0/28'", "[[worker.oci.gcpolicy]]\nfilters = ['kind==regular']",
     ])
     func `an unsupported key gives one warning with its line, and changes nothing`(text: String) throws {
-        var read = try Self.read(text)
-        #expect(read.remarks.count == 1 && read.remarks[0].contains(#/^f:[12]: /#), "\(read.remarks)")
-        read.remarks = []
-        #expect(try read == Self.read(""))
+        let read = try Self.read(text)
+        #expect(read.warnings.count == 1 && read.warnings[0].contains(#/^f:[12]: /#), "\(read.warnings)")
+        #expect(try read.effectiveLines == Self.read("").effectiveLines)
     }
 
     @Test(arguments: [
@@ -47,21 +49,23 @@ internal import Worker
         "[worker.oci]\nenabled = false\n[worker.containerd]\nselinux = true",
     ])
     func `a protection that a node lacks is refused`(text: String) {
-        let error = #expect(throws: NodeConfigurationError.self) { try Self.read(text) }
-        #expect(error?.faults.count == 1 && error?.description.contains("weaken security") == true)
+        let error = #expect(throws: ConfigurationError.self) { try Self.read(text) }
+        #expect(error?.problems.count == 1 && error?.description.contains("weaken security") == true)
     }
 
     @Test func `an enforced proxy leaves steps without a network, whatever the flags allow`() throws {
-        let flags = NodeSettings(environment: [
+        let flags = SettingValues(environment: [
             "PEERBUILD_NETWORK_MODE": "host", "PEERBUILD_ALLOW_INSECURE_ENTITLEMENT": "network.host,device",
         ])
-        let read = try flags.overriding(ConfigurationFile.settings(in: "proxyNetwork = true", path: "f"))
-            .configuration(hostName: "h")
-        #expect(read.networkMode == .none && read.entitlements == [.device] && read.remarks.count == 1)
+        let read = try LoadedConfiguration(
+            flags.overriding(ConfigurationFile.parse("proxyNetwork = true", path: "f")), hostName: "h")
+        #expect(read.configuration.worker.networkMode == .none)
+        #expect(read.configuration.worker.entitlements == [.device])
+        #expect(read.warnings.count == 1)
     }
 
     @Test func `values are read as buildkitd reads them, and keys in any case`() throws {
-        let read = try Self.read(
+        let loaded = try Self.read(
             """
             Root = "state"
             trace = true
@@ -78,34 +82,35 @@ internal import Worker
             labels = { Root = "x" }
             gcpolicy = [{ keepDuration = "0", maxUsedSpace = 5e9, reservedSpace = "" }]
             """)
-        #expect(read.root == FileManager.default.currentDirectoryPath + "/state" && read.logLevel == .warn)
-        #expect(read.historySeconds == 5_400 && read.historyEntries == 4_000)
+        let read = loaded.configuration
+        #expect(read.root == FileManager.default.currentDirectoryPath + "/state" && read.log.level == .warn)
+        #expect(read.history.age == .seconds(5_400) && read.history.count == 4_000)
         #expect(read.disk.maximum == .bytes(3 << 39) && read.disk.reserved == .bytes(2 << 50))
         #expect(read.disk.minimumFree == .percent(100) && read.disk.policies?.first?.maximum == .bytes(5_000_000_000))
-        #expect(read.networkMode == .bridge && read.labels == ["Root": "x"] && read.remarks.count == 2)
+        #expect(read.worker.networkMode == .bridge && read.worker.labels == ["Root": "x"] && loaded.warnings.count == 2)
     }
 
     @Test func `the containerd worker's settings apply if it is the only worker`() throws {
         let read = try Self.read(
             "[worker.oci]\nenabled = false\n[worker.containerd]\nenabled = true\nmax-parallelism = 3")
-        #expect(read.slots == 3 && read.remarks.isEmpty)
+        #expect(read.configuration.worker.slots == 3 && read.warnings.isEmpty)
     }
 
     @Test func `an open TCP address is served with a warning, but not by a member of a cluster`() throws {
         let text = "[grpc]\naddress = ['tcp://:1234']\n"
         let read = try Self.read(text)
-        #expect(read.addresses == [.tcp(host: "0.0.0.0", port: 1234)] && read.remarks.count == 1)
-        #expect(throws: NodeConfigurationError.self) { try Self.read(text + "[cluster]\nkey-file = '/key'") }
-        #expect(throws: NodeConfigurationError.self) { try Self.read(text + "[http]\naddress = '0.0.0.0:80'") }
+        #expect(read.configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"] && read.warnings.count == 1)
+        #expect(throws: ConfigurationError.self) { try Self.read(text + "[cluster]\nkey-file = '/key'") }
+        #expect(throws: ConfigurationError.self) { try Self.read(text + "[http]\naddress = '0.0.0.0:80'") }
     }
 
     @Test func `frontend images are restricted by repository, whatever the tag`() throws {
-        let frontends = try Self.read("[frontend.'gateway.v0']\nallowedRepositories = ['a/b:1']").frontends
+        let frontends = try Self.read("[frontend.'gateway.v0']\nallowedRepositories = ['a/b:1']").configuration.frontends
         #expect(frontends.refusal(ofImage: "docker.io/a/b:2") == nil && frontends.refusal(ofImage: "a/bc") != nil)
-        #expect(try Self.read("[frontend.'gateway.v0']\nenabled = false").frontends.refusal(ofImage: "a/b") != nil)
+        #expect(try Self.read("[frontend.'gateway.v0']\nenabled = false").configuration.frontends.refusal(ofImage: "a/b") != nil)
     }
 
     @Test func `a file with CR LF line ends has the right lines in messages`() throws {
-        #expect(try Self.read("\r\n[worker.oci]\r\ncniPoolSize = 1\r\n").remarks.first?.hasPrefix("f:3: ") == true)
+        #expect(try Self.read("\r\n[worker.oci]\r\ncniPoolSize = 1\r\n").warnings.first?.hasPrefix("f:3: ") == true)
     }
 }

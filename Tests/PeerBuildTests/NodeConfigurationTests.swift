@@ -1,3 +1,7 @@
+internal import Execution
+internal import History
+internal import ClusterModel
+internal import Daemon
 internal import ArgumentParser
 internal import GarbageCollection
 internal import Foundation
@@ -10,18 +14,18 @@ internal import Worker
 @testable internal import PeerBuild
 
 @Suite struct NodeConfigurationTests {
-    private static func faults(_ body: () throws -> Void) -> [String] {
+    private static func problems(_ body: () throws -> Void) -> [String] {
         do {
             try body()
             return []
         } catch {
-            return (error as? NodeConfigurationError)?.faults ?? ["\(error)"]
+            return (error as? ConfigurationError)?.problems ?? ["\(error)"]
         }
     }
 
     @Test func `timeouts, DNS settings and client certificates are read, and bad values are reported`() throws {
         func read(_ text: String) throws -> NodeConfiguration {
-            try ConfigurationFile.settings(in: text, path: "f").configuration(hostName: "h")
+            try LoadedConfiguration(toml: text).configuration
         }
         let good = try read(
             """
@@ -37,38 +41,41 @@ internal import Worker
         let limits = good.httpLimits
         #expect([limits.blob, limits.answer, limits.retry] == [.seconds(3600), .seconds(90), .zero])
         #expect(good.dns.nameServers.count == 2 && good.dns.options == ["ndots:2"])
-        let host = try #require(good.registries["localhost:5000"]?.host)
+        let host = try #require(good.registries["localhost:5000"])
         #expect(host.http == false && host.tlsDirectories == ["/certs"])
         #expect(host.keyPairs == [.init(key: "/k", certificate: "/c")])
         let bad = """
             http-client = { connect-timeout = 0, idle-timeout = "soon" }
             dns = { nameservers = ["dns.example"] }
-            registry = { r = { keypair = [{ key = "/k" }] } }
             """
-        #expect(Self.faults { _ = try read(bad) }.count == 4)
+        #expect(Self.problems { _ = try read(bad) }.count == 3)
+        #expect(Self.problems { _ = try read(#"registry = { r = { keypair = [{ key = "/k" }] } }"#) }.count == 1)
     }
 
     @Test func `step limits are read, and all bad values are reported`() throws {
         func read(_ text: String) throws -> NodeConfiguration {
-            try ConfigurationFile.settings(in: "[steps]\n" + text, path: "f").configuration(hostName: "h")
+            try LoadedConfiguration(toml: "[steps]\n" + text).configuration
         }
         let good = try read("memory-total = \"2GiB\"\ndisk-limit = \"40%\"\npids-limit = 0\ntimeout = \"12h\"")
         #expect(good.stepLimits.totalMemoryBytes == 2 << 30 && good.disk.step == .percent(40))
         #expect(good.stepLimits.pids == 0 && good.stepLimits.timeout == .seconds(43_200))
         let bad = "memory-total = 5\ndisk-limit = \"much\"\npids-limit = 1\ntimeout = \"soon\""
-        #expect(Self.faults { _ = try read(bad) }.count == 4)
+        #expect(Self.problems { _ = try read(bad) }.count == 4)
     }
 
     @Test func `copies and the time of a drain are read, and refused beyond their ranges`() throws {
         func read(_ text: String) throws -> NodeConfiguration {
-            try ConfigurationFile.settings(in: "[cluster]\n" + text, path: "f").configuration(hostName: "h")
+            try LoadedConfiguration(toml: "[cluster]\n" + text).configuration
         }
         let pool = try read("slots = 0\nseed-timeout = \"5s\"\nplacement-timeout = \"10m\"")
-        #expect(pool.slots == 0 && pool.seedSeconds == 5 && pool.placementSeconds == 600)
+        #expect(pool.worker.slots == 0)
+        #expect(pool.cluster.seedTimeout == .seconds(5))
+        #expect(pool.cluster.placementTimeout == .seconds(600))
         let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
-        #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60 && good.drainSeconds == 7_200)
+        #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60)
+        #expect(good.cluster.drainTimeout == .seconds(7_200))
         #expect(
-            Self.faults { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)
+            Self.problems { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)
     }
 
     @Test func `a whole file is read`() throws {
@@ -116,29 +123,28 @@ internal import Worker
               join = ["a:7946", "b:7946"]
               key-file = "/key"
             """
-        let settings = try ConfigurationFile.settings(in: text, path: "node.toml")
-        let configuration = try settings.configuration(hostName: "host")
+        let configuration = try LoadedConfiguration(toml: text).configuration
         #expect(configuration.name == "n1")
         #expect(configuration.root == "/data")
-        #expect(configuration.addresses == [.unix(path: "/run/x.sock"), .tcp(host: "127.0.0.1", port: 1234)])
-        #expect(configuration.slots == 3 && configuration.spareSlots == 0)
+        #expect(configuration.api.addresses.map(\.description) == ["unix:///run/x.sock", "tcp://127.0.0.1:1234"])
+        #expect(configuration.worker.slots == 3 && configuration.worker.spareSlots == 0)
         #expect(configuration.devices == DeviceSettings(directories: ["/devices"], allowed: ["a/b"]))
-        #expect(configuration.rateLimit == 100_000_000 && configuration.servingMax == 5)
-        #expect(configuration.historySeconds == 3_600 && configuration.historyEntries == 7)
-        #expect(configuration.labels == ["disk": "ssd"])
-        #expect(configuration.platforms.map(\.description) == ["linux/arm64"])
+        #expect(configuration.cluster.transferRateLimit == 100 << 20 && configuration.cluster.servedTransfersMax == 5)
+        #expect(configuration.history.age == .seconds(3_600) && configuration.history.count == 7)
+        #expect(configuration.worker.labels == ["disk": "ssd"])
+        #expect(configuration.worker.platforms.map(\.description) == ["linux/arm64"])
         #expect(configuration.disk.maximum == .bytes(20 << 30) && configuration.disk.collects)
-        #expect(configuration.forbidsNewPrivileges && configuration.localCacheMounts == ["apt", "/go/*"])
+        #expect(configuration.worker.forbidsNewPrivileges && configuration.mounts.local == ["apt", "/go/*"])
         #expect(configuration.provenanceDirectory == "/fields")
-        let network = (configuration.networkMode, configuration.networkRange.map { "\($0)" })
+        let network = (configuration.worker.networkMode, configuration.worker.networkRange.map { "\($0)" })
         #expect("\(network.0)" == "bridge" && network.1 == "10.1.0.0/16")
         #expect(configuration.registries["docker.io"]?.mirrors == ["mirror.example:5000"])
-        #expect(configuration.registries["localhost:5000"] == RegistrySettings(isHTTP: true, authorities: ["/a.pem"]))
-        #expect(configuration.clusterName == "farm")
-        #expect(configuration.join == ["a:7946", "b:7946"])
-        #expect(configuration.logFormat == .json)
-        #expect(configuration.entitlements == [.networkHost])
-        #expect(configuration.tls == TLSFiles(authority: "/ca", certificate: "/cert", key: "/key"))
+        #expect(configuration.registries["localhost:5000"] == .init(http: true, ca: ["/a.pem"]))
+        #expect(configuration.cluster.name == "farm")
+        #expect(configuration.cluster.join == ["a:7946", "b:7946"])
+        #expect(configuration.log.format == .json)
+        #expect(configuration.worker.entitlements == [.networkHost])
+        #expect([configuration.api.tlsCA, configuration.api.tlsCertificate, configuration.api.tlsKey] == ["/ca", "/cert", "/key"])
     }
 
     @Test func `collections are configured as in buildkitd's file`() throws {
@@ -157,7 +163,7 @@ internal import Worker
                 keepBytes = 1024000000
                 minFreeSpace = "20%"
             """
-        let disk = try ConfigurationFile.settings(in: text, path: "f").configuration(hostName: "host").disk
+        let disk = try LoadedConfiguration(toml: text).configuration.disk
         #expect(!disk.collects && disk.reserved == .percent(10) && disk.minimumFree == .bytes(5_000))
         let policies = try #require(disk.policies)
         #expect(policies.map(\.keepDuration) == [172_800_000_000_000, 60_000_000_000])
@@ -172,10 +178,10 @@ internal import Worker
             keepDuration = "soon"
             maxUsedSpace = "much"
             """
-        let faults = Self.faults { _ = try ConfigurationFile.settings(in: text, path: "f") }
-        #expect(faults.count == 2)
-        for part in ["\"soon\" must be a time", "\"much\" must be a size"] {
-            #expect(faults.contains { $0.contains("worker.oci.gcpolicy") && $0.contains(part) }, "\(part)")
+        let problems = Self.problems { _ = try ConfigurationFile.parse(text, path: "f") }
+        #expect(problems.count == 2)
+        for part in ["\"soon\" must be a duration", "\"much\" must be a size"] {
+            #expect(problems.contains { $0.contains("worker.oci.gcpolicy") && $0.contains(part) }, "\(part)")
         }
     }
 
@@ -188,25 +194,25 @@ internal import Worker
             [steps]
               speed = 3
             """
-        let faults = Self.faults { _ = try ConfigurationFile.settings(in: text, path: "node.toml") }
+        let problems = Self.problems { _ = try ConfigurationFile.parse(text, path: "node.toml") }
         #expect(
-            Set(faults) == [
+            Set(problems) == [
                 "node.toml:4: cluster.nmae is not a known key",
                 "node.toml:6: steps.speed is not a known key",
             ])
     }
 
     @Test func `a value of the wrong kind is named with its line`() {
-        let faults = Self.faults {
-            _ = try ConfigurationFile.settings(in: "[registry.\"r\"]\nhttp = \"yes\"\n", path: "f")
+        let problems = Self.problems {
+            _ = try ConfigurationFile.parse("[registry.\"r\"]\nhttp = \"yes\"\n", path: "f")
         }
-        #expect(faults == ["f:2: registry.r.http must be true or false"])
+        #expect(problems == ["f:2: registry.r.http: \"yes\" must be true or false"])
     }
 
     @Test func `text that is no TOML is named with its line`() {
-        let faults = Self.faults { _ = try ConfigurationFile.settings(in: "root = \"/x\"\n[cluster\n", path: "f") }
-        #expect(faults.count == 1)
-        #expect(faults.first?.hasPrefix("f: line 2") == true)
+        let problems = Self.problems { _ = try ConfigurationFile.parse("root = \"/x\"\n[cluster\n", path: "f") }
+        #expect(problems.count == 1)
+        #expect(problems.first?.hasPrefix("f: line 2") == true)
     }
 
     @Test func `flag wins over environment, environment over file, file over default`() throws {
@@ -215,39 +221,94 @@ internal import Worker
         let text = "root = \"/file\"\n[cluster]\nname = \"file\"\nslots = 1\n[log]\nlevel = \"warn\"\n"
         try Data(text.utf8).write(to: URL(fileURLWithPath: file))
         let command = try NodeCommand.parse(["--config", file, "--root", "/flag"])
-        let configuration = try command.resolved(
-            environment: ["PEERBUILD_ROOT": "/env", "PEERBUILD_SLOTS": "2", "PEERBUILD_NODE_NAME": "n"])
+        let configuration = try command.load(
+            environment: ["PEERBUILD_ROOT": "/env", "PEERBUILD_SLOTS": "2", "PEERBUILD_NODE_NAME": "n"]
+        ).configuration
         #expect(configuration.root == "/flag")
-        #expect(configuration.slots == 2)
+        #expect(configuration.worker.slots == 2)
         #expect(configuration.name == "n")
-        #expect(configuration.clusterName == "file")
-        #expect(configuration.logLevel == .warn)
-        #expect(configuration.logFormat == .text)
+        #expect(configuration.cluster.name == "file")
+        #expect(configuration.log.level == .warn)
+        #expect(configuration.log.format == .text)
     }
 
-    @Test func `all faults of the values are told at once`() throws {
+    @Test func `all problems of the values are told at once`() throws {
         let command = try NodeCommand.parse([
             "--name", "a b", "--root", "relative", "--addr", "http://x", "--bind", "nowhere", "--join", "x:0",
             "--slots", "4097", "--label", "bare", "--platform", "", "--log-level", "loud", "--tlscert", "/c",
             "--network-mode", "cni", "--network-range", "10.0.0.1/8",
         ])
-        let faults = Self.faults { _ = try command.resolved(environment: [:]) }
+        let problems = Self.problems { _ = try command.load(environment: [:]) }
         let wrong = ["name", "root", "addr", "bind", "join", "slots", "label", "platform", "log-level", "tlscert"]
         for flag in wrong + ["network-mode", "network-range"] {
-            #expect(faults.contains { $0.contains("--\(flag)") }, "\(flag) in \(faults)")
+            #expect(problems.contains { $0.contains("--\(flag)") }, "\(flag) in \(problems)")
         }
     }
 
     @Test func `without a key only loopback is bound, without TLS only loopback is served`() throws {
         let open = try NodeCommand.parse(["--name", "n", "--bind", "0.0.0.0:7946", "--addr", "tcp://0.0.0.0:1234"])
-        let faults = Self.faults { _ = try open.resolved(environment: [:]) }
-        #expect(faults.count == 2)
-        let plain = try NodeCommand.parse(["--name", "n"]).resolved(environment: [:])
-        #expect(plain.bind == NodeConfiguration.defaultBindWithoutKey)
-        let keyed = try NodeCommand.parse(["--name", "n", "--cluster-key-file", "/k"]).resolved(environment: [:])
-        #expect(keyed.bind == NodeConfiguration.defaultBind)
+        let problems = Self.problems { _ = try open.load(environment: [:]) }
+        #expect(problems.count == 2)
+        let plain = try NodeCommand.parse(["--name", "n"]).load(environment: [:])
+        #expect(plain.configuration.cluster.bind.description == "127.0.0.1:7946")
+        let keyed = try NodeCommand.parse(["--name", "n", "--cluster-key-file", "/k"]).load(environment: [:])
+        #expect(keyed.configuration.cluster.bind.description == "0.0.0.0:7946")
         let insecure = try NodeCommand.parse(["--name", "n", "--addr", "tcp://0.0.0.0:1234", "--insecure"])
-        #expect(try insecure.resolved(environment: [:]).addresses == [.tcp(host: "0.0.0.0", port: 1234)])
+        #expect(try insecure.load(environment: [:]).configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"])
+    }
+
+    @Test func `the output of --check-config is a configuration file with the same settings`() throws {
+        let loaded = try LoadedConfiguration(
+            toml: """
+                [worker.oci]
+                labels = { "a.b" = "quote \\" and = sign" }
+                maxUsedSpace = "60%"
+                gcpolicy = [{ keepDuration = "1h30m", filters = ["type==regular"], maxUsedSpace = "1GB" }]
+                [registry."r.example:5000"]
+                mirrors = ["m.example"]
+                keypair = [{ key = "/k", cert = "/c" }]
+                [http-client]
+                idle-timeout = "1500ms"
+                """)
+        let text = EffectiveSettings.text(loaded)
+        #expect(text.contains("\nidle-timeout = \"1.5s\"  # f:9: http-client.idle-timeout\n"))
+        #expect(text.contains("\ndrain-timeout = \"1m\"  # default\n"))
+        #expect(text.contains("\n[registry.\"r.example:5000\"]\nmirrors = [\"m.example\"]\n"))
+        let reloaded = try LoadedConfiguration(toml: text)
+        #expect(reloaded.effectiveLines == loaded.effectiveLines)
+        #expect(reloaded.warnings.isEmpty)
+    }
+
+    @Test func `every flag and environment variable sets its own setting`() throws {
+        for setting in NodeConfiguration.settings {
+            if let variable = setting.variable {
+                #expect(SettingValues(environment: [variable: "true"])[setting.property]?.origin == variable)
+            }
+            guard let flag = setting.flag else { continue }
+            let command = try NodeCommand.parse(["--" + flag] + (setting.syntax.kind == .boolean ? [] : ["true"]))
+            #expect(command.flags.values[setting.property]?.texts == ["true"], "--\(flag)")
+        }
+    }
+
+    @Test func `no two settings share a property, flag, variable or key`() {
+        let settings = NodeConfiguration.settings
+        #expect(Set(settings.map { $0.property as AnyKeyPath }).count == settings.count)
+        let names = settings.flatMap { [$0.flag.map { "--" + $0 }, $0.variable, $0.key].compactMap(\.self) + $0.aliases }
+        #expect(Set(names).count == names.count)
+    }
+
+    @Test func `duration and size flags use the syntax of buildkitd's file`() throws {
+        let flags = ["--name", "n", "--drain-timeout", "1m30s", "--cache-max", "20GB"]
+        let configuration = try LoadedConfiguration(flags: flags).configuration
+        #expect(configuration.cluster.drainTimeout == .seconds(90))
+        #expect(configuration.disk.maximum == .bytes(20 << 30))
+    }
+
+    @Test func `a later file replaces the cdi table of an earlier file`() throws {
+        let earlier = try ConfigurationFile.parse("cdi.autoAllowed = ['a/b']", path: "earlier")
+        let later = try ConfigurationFile.parse("cdi.specDirs = ['/d']", path: "later")
+        let devices = try LoadedConfiguration(later.overriding(earlier), hostName: "h").configuration.devices
+        #expect(devices == DeviceSettings(directories: ["/d"]))
     }
 
     @Test func `status in JSON has the fields of the contract, and the node's counters`() throws {

@@ -1,3 +1,4 @@
+internal import Daemon
 internal import ArgumentParser
 internal import Testing
 
@@ -6,20 +7,21 @@ internal import Testing
 /// The packet limit from all its origins, and what `status` shows of members' machines.
 struct NodeLimitsTests {
     @Test func `the packet limit comes from flag, environment and file, and is the default's without`() throws {
-        let flag = try NodeCommand.parse(["--name", "n", "--packet-limit", "512"])
-        let bare = try NodeCommand.parse(["--name", "n"])
-        #expect(try flag.resolved(environment: ["PEERBUILD_PACKET_LIMIT": "1400"]).packetLimit == 512)
-        #expect(try bare.resolved(environment: ["PEERBUILD_PACKET_LIMIT": "1400"]).packetLimit == 1_400)
-        let file = try ConfigurationFile.settings(in: "[cluster]\npacket-limit = 8900\n", path: "f")
-        #expect(try file.configuration(hostName: "n").packetLimit == 8_900)
-        #expect(try bare.resolved(environment: [:]).packetLimit == nil)
+        func limit(_ flags: [String], _ environment: [String: String]) throws -> Int {
+            try LoadedConfiguration(flags: ["--name", "n"] + flags, environment: environment)
+                .configuration.cluster.packetLimit
+        }
+        #expect(try limit(["--packet-limit", "512"], ["PEERBUILD_PACKET_LIMIT": "1400"]) == 512)
+        #expect(try limit([], ["PEERBUILD_PACKET_LIMIT": "1400"]) == 1_400)
+        #expect(try LoadedConfiguration(toml: "cluster.packet-limit = 8900").configuration.cluster.packetLimit == 8_900)
+        #expect(try limit([], [:]) == 1_200)
     }
 
     @Test(arguments: ["511", "8901", "many", "-1"])
     func `a packet limit out of range is named with the range`(text: String) throws {
         let command = try NodeCommand.parse(["--name", "n", "--packet-limit=\(text)"])
-        let error = #expect(throws: NodeConfigurationError.self) { _ = try command.resolved(environment: [:]) }
-        #expect(error?.faults == ["--packet-limit: \"\(text)\" must be a size from 512 to 8900 bytes"])
+        let error = #expect(throws: ConfigurationError.self) { _ = try command.load(environment: [:]) }
+        #expect(error?.problems == ["--packet-limit: \"\(text)\" must be a size from 512 to 8900 bytes"])
     }
 
     @Test func `the table shows what is known of a member's machine, and how old it is`() {

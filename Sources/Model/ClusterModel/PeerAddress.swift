@@ -25,6 +25,9 @@ package struct PeerAddress: Hashable, Sendable, Comparable, Codable {
         self.port = port
     }
 
+    /// Whether only this machine can reach the address.
+    package var isLoopback: Bool { host == "::1" || host == "localhost" || host.hasPrefix("127.") }
+
     package static func < (left: PeerAddress, right: PeerAddress) -> Bool {
         (left.host, left.port) < (right.host, right.port)
     }

@@ -18,7 +18,7 @@ struct ListenerLabel: Equatable {
 
     /// A node's own: where it listens for peers and clients, on a machine with this mark and these addresses.
     init(peers: PeerAddress, clients: [PeerAddress], advertised: [PeerAddress], mark: String, addresses: [String]) {
-        let open = ([peers] + clients).filter { !Node.isLoopback($0.host) && $0.port != 0 }
+        let open = ([peers] + clients).filter { !$0.isLoopback && $0.port != 0 }
         ports = Set(open.map(\.port)).subtracting(advertised.map(\.port)).sorted().map(String.init)
         // A name may stand for any of the machine's addresses.
         let isOnAll = open.contains { $0.host == "::" || Self.isName($0.host) }

@@ -10,17 +10,17 @@ internal import Worker
 extension Node {
     /// What this node tells the others, with the addresses that its machine has now.
     static func listenerLabel(
-        _ settings: NodeParameters, boundPort: UInt16, advertised: [PeerAddress], addresses: [String]
+        _ settings: NodeConfiguration, boundPort: UInt16, advertised: [PeerAddress], addresses: [String]
     ) -> ListenerLabel {
         ListenerLabel(
-            peers: PeerAddress(host: settings.bind.host, port: boundPort), clients: otherListeners(settings),
+            peers: PeerAddress(host: settings.cluster.bind.host, port: boundPort), clients: otherListeners(settings),
             advertised: advertised, mark: MachineNetwork.mark, addresses: addresses)
     }
 
     /// Where a node listens but for peers: for clients, for browsers, and for nodes that look for others by multicast DNS.
-    private static func otherListeners(_ settings: NodeParameters) -> [PeerAddress] {
-        settings.clientAddresses + [settings.httpAddress].compactMap(\.self)
-            + (settings.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: LinkBeacon.port)] : [])
+    private static func otherListeners(_ settings: NodeConfiguration) -> [PeerAddress] {
+        settings.api.tcpAddresses + [settings.process.httpAddress].compactMap(\.self)
+            + (settings.cluster.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: LinkBeacon.port)] : [])
     }
 
     /// Tells the step executor where nodes listen now.
@@ -62,6 +62,4 @@ extension Node {
     private func logOpenPorts(_ error: any Error) {
         logger.error("cannot block the ports of nodes for steps", metadata: ["error": "\(error)"])
     }
-
-    static func isLoopback(_ host: String) -> Bool { host == "::1" || host == "localhost" || host.hasPrefix("127.") }
 }

@@ -110,7 +110,7 @@ extension Node: ClusterView {
                 view.warnings.append(
                     "node \(member.name) is avoided because its transfers stall; \(StallMonitor.remedy)")
             }
-            if member.id == selfID, settings.networkMode != .none, let problem = steps.networkProblem {
+            if member.id == selfID, settings.worker.networkMode != .none, let problem = steps.networkProblem {
                 view.warnings.append("steps on node \(member.name) have no network: \(problem)")
             }
             guard let fault = member.load.fault else { continue }

@@ -41,7 +41,7 @@ extension Node {
         record.cpuBusy = sample.cpuBusy
         record.memoryFree = sample.memoryFree
         record.diskFree = sample.diskFree
-        record.platform = UInt8(clamping: settings.platforms.firstIndex(of: .host) ?? 0)
+        record.platform = UInt8(clamping: settings.worker.platforms.firstIndex(of: .host) ?? 0)
         record.keySet = await peers.keys.keySet
         record.fault = executing.fitness.lack?.fault
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }

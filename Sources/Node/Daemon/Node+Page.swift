@@ -5,8 +5,8 @@ extension Node {
     ///
     /// A port on all interfaces is named with the host that peers use.
     package var pageURL: String? {
-        guard var address = settings.httpAddress else { return nil }
+        guard var address = settings.process.httpAddress else { return nil }
         if address.host == "0.0.0.0" || address.host == "::" { address.host = peers.address.host }
-        return "\(settings.httpHasTLS ? "https" : "http")://\(address)"
+        return "\(settings.process.httpHasTLS ? "https" : "http")://\(address)"
     }
 }

@@ -21,7 +21,7 @@ extension Node {
     }
 
     /// Spans that wait for the collector; nil without one.
-    package var spans: SpanQueue? { settings.spans }
+    package var spans: SpanQueue? { settings.process.spans }
 
     /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
     package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {

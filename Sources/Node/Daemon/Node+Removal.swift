@@ -69,7 +69,7 @@ extension Node {
         let condemned = executing.records.condemn(await unneeded(wanted.map(\.layer)))
         defer { executing.records.finishCollection(of: condemned) }
         // Nobody finds them from here on, but somebody may just have done so.
-        if stores.blobs.isInWork { try await Task.sleep(for: settings.settlingTime) }
+        if stores.blobs.isInWork { try await Task.sleep(for: settings.process.evictionDelay) }
         let layers = await unneeded(condemned)
         let usages = Dictionary(wanted) { first, _ in first }
         // Nobody must be told of a record whose layers go: the keys first, a period later the records, then the layers.

@@ -27,7 +27,7 @@ internal import Worker
 /// All nodes are equal. Each floor stands on those before it: what lies on the disk, the other nodes, work for all nodes,
 /// builds of this node's own clients, and the server for peers.
 package final class Node: Sendable {
-    let settings: NodeParameters
+    let settings: NodeConfiguration
     let logger: Logger
     let jobs = TaskRegistry()
     let root: NodeRoot
@@ -56,7 +56,7 @@ package final class Node: Sendable {
     /// Opens the root directory, cleans what a crash left, and binds the peer port.
     ///
     /// `run` starts the cluster's work.
-    package init(_ settings: NodeParameters, logger: Logger) async throws {
+    package init(_ settings: NodeConfiguration, logger: Logger) async throws {
         self.settings = settings
         self.logger = logger
         root = try NodeRoot(settings, logger)
@@ -69,15 +69,15 @@ package final class Node: Sendable {
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             ExecutionParts.Settings(
-                slots: settings.slots, spareSlots: settings.spareSlots, leaseRenewalPeriod: settings.leaseRenewalPeriod,
-                givesLogins: givesSecrets, trees: settings.treeSender, disk: settings.disk, mounts: settings.mounts),
+                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots, leaseRenewalPeriod: settings.process.leaseRenewalInterval,
+                givesLogins: givesSecrets, trees: settings.process.treeSender, disk: settings.disk, mounts: settings.mounts),
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.platforms, givesSecrets: givesSecrets, copiesContexts: settings.copiesContexts,
-            placementTimeout: settings.placementTimeout,
+            platforms: settings.worker.platforms, givesSecrets: givesSecrets, copiesContexts: settings.cluster.replicatesContexts,
+            placementTimeout: settings.cluster.placementTimeout,
             provenanceFields: try OperatorFieldFiles.read(settings.provenanceDirectory), frontends: settings.frontends,
             logger: logger)
         builds = BuildController(
@@ -95,24 +95,24 @@ package final class Node: Sendable {
             live: peers.liveNode(root.stores, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
-            spans: settings.spans, logger: logger)
+            spans: settings.process.spans, logger: logger)
         machine = MachineSampler(root: root.path)
-        joinDeadline = Mutex(settings.join.isEmpty ? nil : .now + settings.seedTimeout)
+        joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
         addressNews = Mutex(AddressNews(peers.toldAddresses))
         await listen()
     }
 
     private static func stepExecutor(
-        _ settings: NodeParameters, _ stores: NodeStores, _ logger: Logger
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
     ) throws -> ContainerExecutor {
         var configuration = StepExecutorConfiguration(
-            root: stores.root, runtimePath: settings.runtimePath, forbidsNewPrivileges: settings.forbidsNewPrivileges,
-            network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
+            root: stores.root, runtimePath: settings.worker.runtimePath, forbidsNewPrivileges: settings.worker.forbidsNewPrivileges,
+            network: StepNetworkSettings(mode: settings.worker.networkMode, range: settings.worker.networkRange) {
                 logger.warning("\($0)")
             }, devices: settings.devices)
         configuration.network.dns = settings.dns
-        configuration.sharesPIDNamespace = settings.sharesPIDNamespace && ContainerExecutor.isRootless
-        if settings.sharesPIDNamespace, !ContainerExecutor.isRootless {
+        configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
+        if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")
         }
         configuration.limits = settings.stepLimits
@@ -121,12 +121,12 @@ package final class Node: Sendable {
     }
 
     private static func history(
-        _ settings: NodeParameters, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ executing: ExecutionParts, namesNodes: Bool,
         cluster: ClusterShell, jobs: TaskRegistry, _ logger: Logger
     ) throws -> ClusterHistory {
         let store = try HistoryStore(
             root: stores.root + "/history",
-            limits: HistoryLimits(age: settings.historyAge, count: settings.historyEntries), logger: logger)
+            limits: settings.history, logger: logger)
         store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
         let own = LocalCoordinator(namesNodes: namesNodes) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
@@ -140,14 +140,14 @@ package final class Node: Sendable {
     }
 
     /// The node as BuildKit's clients list it (`buildctl debug workers`).
-    private static func worker(_ settings: NodeParameters, id: PeerID) -> WorkerDescription {
+    private static func worker(_ settings: NodeConfiguration, id: PeerID) -> WorkerDescription {
         let prefix = NodeInfo.workerPrefix
         var worker = WorkerDescription(
             id: "\(id)",
-            labels: settings.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
+            labels: settings.worker.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
                 prefix + "hostname": settings.name,
-                prefix + "network": (settings.networkMode == .automatic ? .bridge : settings.networkMode).rawValue,
-            ]) { $1 }, platforms: settings.platforms, version: settings.version)
+                prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode).rawValue,
+            ]) { $1 }, platforms: settings.worker.platforms, version: settings.process.version)
         if let disk = GarbageCollector.space(at: settings.root) {
             worker.collectionPolicies = settings.disk.policies(on: disk.total)
         }
@@ -184,7 +184,7 @@ package final class Node: Sendable {
         jobs.start { [executing] in await executing.executor.capabilities.watchNetwork() }
         jobs.start { [live] in await live.run() }
         let scrubber = Scrubber(
-            executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)
+            executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
         jobs.start { await scrubber.run() }
         stores.snapshots.sweeper.begin()
         await discover()

@@ -25,7 +25,7 @@ struct NodeRoot: Sendable {
     var path: String { stores.root }
 
     /// Opens the directory for this process alone, and cleans what a crash left.
-    init(_ settings: NodeParameters, _ logger: Logger) throws {
+    init(_ settings: NodeConfiguration, _ logger: Logger) throws {
         let root = settings.root
         lock = try RootLock(root: root)
         try RootOwners(root: root).adopt()
@@ -33,7 +33,7 @@ struct NodeRoot: Sendable {
         try RootHistory(root: root).checkLayerFormat()
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
-        bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.startSeconds)
+        bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)
         let snapshots = try SnapshotStore(root: root + "/snapshots")
         try RootCheck(root: root, snapshots: snapshots, logger: logger).run()
         if snapshots.droppedLayers > 0 {
@@ -44,11 +44,11 @@ struct NodeRoot: Sendable {
         stores = NodeStores(
             root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"), records: records)
         snapshots.learn(try stores.records.layerSizes())
-        guard settings.keys.isSecret || Node.isLoopback(settings.bind.host) else {
-            throw NodeError.publicBind(settings.bind)
+        guard settings.process.hasClusterKey || settings.cluster.bind.isLoopback else {
+            throw NodeError.publicBind(settings.cluster.bind)
         }
         ring = try ClusterKeyRing.atStart(
-            keyFile: settings.keys, kept: root + "/keyring", now: UInt64(settings.startSeconds))
+            keyFile: settings.process.keys ?? .withoutKey(), kept: root + "/keyring", now: UInt64(settings.process.startSeconds))
         try ring.keep(at: root + "/keyring")
         RootHistory(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
     }

@@ -37,7 +37,7 @@ struct PeerParts: Sendable {
     /// Binds the peer port; the cluster hears nothing before `ClusterShell.run`.
     ///
     /// - Throws: `NodeError.nothingToAdvertise` when peers could not reach the bound address.
-    init(_ settings: NodeParameters, root: NodeRoot, jobs: TaskRegistry, logger: Logger) async throws {
+    init(_ settings: NodeConfiguration, root: NodeRoot, jobs: TaskRegistry, logger: Logger) async throws {
         links = try PeerLinks(configuration: Self.linkConfiguration(settings, root), logger: logger)
         let bound = try await links.start()
         let advertised = Self.advertised(settings, bound)
@@ -48,11 +48,11 @@ struct PeerParts: Sendable {
         (self.address, boundPort) = (address, bound.port)
         let origin = ContinuousClock.now
         snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
-        seeds = SeedResolver(seeds: settings.join, links: links, logger: logger)
+        seeds = SeedResolver(seeds: settings.cluster.join, links: links, logger: logger)
         toldAddresses = MachineNetwork.addressesForOthers()
         var gossip = GossipConfiguration()
-        gossip.packetLimit = settings.packetLimit
-        if !settings.join.isEmpty { gossip.seedTimeout = settings.seedTimeout }
+        gossip.packetLimit = settings.cluster.packetLimit
+        if !settings.cluster.join.isEmpty { gossip.seedTimeout = settings.cluster.seedTimeout }
         gossipPeriod = gossip.period
         var metadata = Self.metadata(settings, advertised)
         Node.warn(
@@ -61,7 +61,7 @@ struct PeerParts: Sendable {
             ).write(to: &metadata), logger)
         let membership = try Membership(
             configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
-            remembered: snapshotFile.load(), random: SplitMix64(seed: settings.seed), now: .zero)
+            remembered: snapshotFile.load(), random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
         let shell = MembershipShell(
             membership: membership, links: links,
             surroundings: Self.surroundings(settings, root.path, origin, seeds, jobs), logger: logger)
@@ -73,57 +73,57 @@ struct PeerParts: Sendable {
         let savedMap = root.path + "/cache-map"
         digests = CacheMapShell(
             exchange: try makeExchange(
-                root.ring.mapKey, max(1, settings.startSeconds), 1, CacheMapShell.saved(savedMap)),
+                root.ring.mapKey, max(1, settings.process.startSeconds), 1, CacheMapShell.saved(savedMap)),
             makeExchange: makeExchange,
             questions: HaveQuestions(
-                first: UInt32(truncatingIfNeeded: settings.seed), datagramBytesMax: membership.directBytesMax),
+                first: UInt32(truncatingIfNeeded: settings.process.randomSeed), datagramBytesMax: membership.directBytesMax),
             cluster: cluster, jobs: jobs, savePath: savedMap, origin: origin, logger: logger, loadChanged: loadChanged)
         keys = KeyShell(
             ring: root.ring, links: links, cluster: cluster, path: root.path + "/keyring",
-            graceSeconds: settings.keyGraceSeconds, logger: logger, loadChanged: loadChanged,
+            graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger, loadChanged: loadChanged,
             mapKeyChanged: { [digests] in await digests.rekey($0) })
         discovery =
-            settings.usesMulticastDNS
+            settings.cluster.usesMulticastDNS
             ? LinkDiscovery(
                 beacon: LinkBeacon(
-                    id: root.selfID, addresses: advertised, random: SplitMix64(seed: settings.seed ^ root.identity.id)),
+                    id: root.selfID, addresses: advertised, random: SplitMix64(seed: settings.process.randomSeed ^ root.identity.id)),
                 links: links, logger: logger) : nil
     }
 
-    private static func linkConfiguration(_ settings: NodeParameters, _ root: NodeRoot) -> PeerLinkConfiguration {
+    private static func linkConfiguration(_ settings: NodeConfiguration, _ root: NodeRoot) -> PeerLinkConfiguration {
         var configuration = PeerLinkConfiguration(
-            bind: settings.bind, identity: root.identity, bootID: root.bootID, keys: root.ring,
-            clusterName: settings.clusterName)
-        configuration.bulkRateMax = settings.transferRateMax
-        configuration.packetLimit = settings.packetLimit
-        if let served = settings.servedTransfersMax { configuration.servedBulkMax = served }
+            bind: settings.cluster.bind, identity: root.identity, bootID: root.bootID, keys: root.ring,
+            clusterName: settings.cluster.name)
+        configuration.bulkRateMax = settings.cluster.transferRateLimit
+        configuration.packetLimit = settings.cluster.packetLimit
+        configuration.servedBulkMax = settings.cluster.servedTransfersMax
         return configuration
     }
 
     /// What peers are told of where this node is, the best address first; nothing when none can be found.
-    private static func advertised(_ settings: NodeParameters, _ bound: PeerAddress) -> [PeerAddress] {
-        let given = settings.advertise.prefix(NodeParameters.advertiseMax).map {
+    private static func advertised(_ settings: NodeConfiguration, _ bound: PeerAddress) -> [PeerAddress] {
+        let given = settings.cluster.advertise.prefix(NodeConfiguration.advertiseMax).map {
             PeerAddress(host: $0.host, port: $0.port == 0 ? bound.port : $0.port)
         }
         guard given.isEmpty else { return given }
-        return PeerAddress.reachable(at: bound, seeds: settings.join.compactMap { PeerAddress($0) })
+        return PeerAddress.reachable(at: bound, seeds: settings.cluster.join.compactMap { PeerAddress($0) })
     }
 
-    private static func metadata(_ settings: NodeParameters, _ advertised: [PeerAddress]) -> MemberMetadata {
+    private static func metadata(_ settings: NodeConfiguration, _ advertised: [PeerAddress]) -> MemberMetadata {
         var metadata = MemberMetadata(
             name: settings.name, address: advertised[0], alternatives: Array(advertised.dropFirst()),
-            platforms: settings.platforms.map(\.description), labels: settings.labels, version: settings.version,
-            slots: UInt16(clamping: settings.slots))
+            platforms: settings.worker.platforms.map(\.description), labels: settings.worker.labels, version: settings.process.version,
+            slots: UInt16(clamping: settings.worker.slots))
         metadata.capabilities = settings.configuredCapabilities.union(
             LocalCapabilities.detect(DeviceListing(settings.devices)))
         return metadata
     }
 
     private static func surroundings(
-        _ settings: NodeParameters, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver, _ jobs: TaskRegistry
+        _ settings: NodeConfiguration, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver, _ jobs: TaskRegistry
     ) -> MembershipShell.Surroundings {
         MembershipShell.Surroundings(
-            service: PeerService.gossip.rawValue, origin: origin, wallClock: settings.wallClock,
+            service: PeerService.gossip.rawValue, origin: origin, wallClock: settings.process.wallClock,
             lookUpSeeds: { await seeds.lookUp() },
             takeBootID: {
                 try BootID.next(file: root + "/boot", unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
@@ -133,11 +133,11 @@ struct PeerParts: Sendable {
 
     /// Makes the cache map's exchange from the records that are here, whenever the cluster's map key changes.
     private static func exchangeMaker(
-        _ settings: NodeParameters, _ root: NodeRoot, _ membership: Membership, period: Duration
+        _ settings: NodeConfiguration, _ root: NodeRoot, _ membership: Membership, period: Duration
     ) -> CacheMapShell.ExchangeMaker {
         var map = CacheMapDigest.Settings()
         map.pageBytes = membership.publishBytesMax
-        map.budget = settings.mapBudget
+        map.budget = settings.cluster.mapBudget
         var exchange = MapExchange.Settings()
         exchange.period = period
         exchange.datagramBytesMax = membership.directBytesMax

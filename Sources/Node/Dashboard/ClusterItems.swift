@@ -35,8 +35,6 @@ final class ClusterItems: LiveCluster {
     private let dialer: any PeerDialer
     private let attendance: SubscriberCount
     private let state = Mutex(State())
-    /// Plays beside the cluster while somebody looks.
-    let recording = Promise<StreamRecording>()
 
     init(own: OwnItems, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.own = own
@@ -99,9 +97,6 @@ final class ClusterItems: LiveCluster {
         let followed = Followed()
         await withDiscardingTaskGroup { group in
             group.addTask { [self] in await follow(dialer.selfID, followed) }
-            if let recording = try? recording.outcome?.get() {
-                group.addTask { [self] in await recording.play { take($0, from: $1) } }
-            }
             var shown: Set<String> = []
             while attendance.isWanted {
                 for peer in dialer.livePeers.map(\.id) where followed.peers.withLock({ $0.insert(peer).inserted }) {

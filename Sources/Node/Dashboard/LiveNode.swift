@@ -35,9 +35,6 @@ package final class LiveNode: BuildAudience {
     /// Says once where people reach this node's page; a shared address leads to other nodes too.
     package func servesPage(at address: String, isShared: Bool) { links.own.fulfil((address, isShared)) }
 
-    /// Shows a recording beside the cluster from now on.
-    package func play(_ recording: StreamRecording) { all.recording.fulfil(recording) }
-
     /// Forgets old builds and writes the savings, again and again until the task is cancelled.
     package func run() async {
         while (try? await Task.sleep(for: Self.carePeriod)) != nil {

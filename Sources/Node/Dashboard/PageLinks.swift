@@ -38,7 +38,7 @@ final class PageLinks: Sendable {
             return known.address
         }
         let answer = await LiveRequest.address.answer(of: peer.id, dialer, within: Self.answerLimit)
-        let address = answer.flatMap { Self.address($0, isOnThisMachine: Self.isLoopback(peer.address.host)) }
+        let address = answer.flatMap { Self.address($0, isOnThisMachine: peer.address.isLoopback) }
         neighbour.withLock { $0 = (peer.id, address, .now) }
         return address
     }
@@ -49,10 +49,6 @@ final class PageLinks: Sendable {
         guard bytes.count <= addressBytesMax, bytes.allSatisfy({ (0x21..<0x7F).contains($0) }),
             let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()
         else { return nil }
-        return isOnThisMachine || !isLoopback(host) ? text : nil
-    }
-
-    private static func isLoopback(_ host: String) -> Bool {
-        host.hasPrefix("127.") || ["::1", "localhost"].contains(host)
+        return isOnThisMachine || !PeerAddress(host: host, port: 0).isLoopback ? text : nil
     }
 }

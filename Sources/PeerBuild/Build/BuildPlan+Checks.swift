@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Client
 internal import DockerfileFrontend
 internal import Foundation
@@ -30,7 +31,7 @@ extension BuildPlan {
             $0.split(separator: ",").allSatisfy { $0.contains("=") && !$0.hasPrefix("=") && !$0.hasPrefix("!=") }
         }
         try require("--allow", request.entitlements, "network.host, security.insecure or device[=NAME]") {
-            Entitlement(rawValue: $0) != nil || $0.hasPrefix("device=")
+            [.networkHost, .securityInsecure].contains(Entitlement($0)) || Entitlement($0).isDevice
         }
         if let problem = DockerfileBuild.problem(in: request.attributes) { throw BuildPlanError(usage: problem) }
     }

@@ -120,6 +120,6 @@ struct ReplayCommand: AsyncParsableCommand {
         guard let text = try? String(contentsOfFile: file, encoding: .utf8) else {
             throw BuildPlanError("--config \(file) can't be read")
         }
-        return try ConfigurationFile.settings(in: text, path: file).registries.mapValues(\.host)
+        return try ConfigurationFile.parse(text, path: file).registries
     }
 }

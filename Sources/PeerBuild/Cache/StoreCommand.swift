@@ -19,7 +19,7 @@ struct StoreCommand: AsyncParsableCommand {
                 it fetches a whole blob again, from a peer or its registry.
                 """)
 
-        @Option(help: "The node's root directory.") var root = NodeConfiguration.defaultRoot
+        @Option(help: "The node's root directory.") var root = LoadedConfiguration.defaultRoot
         @Flag(help: "Takes damaged layers and blobs out of use.") var repair = false
 
         func run() async throws {

@@ -46,7 +46,7 @@ struct DoctorCommand: AsyncParsableCommand {
         let choice = try node.choice(environment: environment)
         var addresses = choice.addresses
         if !choice.isExplicit {
-            let own = ((try? settings(environment))?.addresses ?? []).map(\.description)
+            let own = ((try? load(environment))?.configuration.api.addresses ?? []).map(\.description)
             let sockets = own.filter { $0.hasPrefix("unix:") }.compactMap { try? NodeAddress(parsing: $0) }
             addresses =
                 config == nil ? addresses + sockets + (try NodeAddress.list(BuildkitdArguments.socket)) : sockets
@@ -62,10 +62,10 @@ struct DoctorCommand: AsyncParsableCommand {
         }
     }
 
-    private func settings(_ environment: [String: String]) throws -> NodeConfiguration {
-        try NodeCommand.parse(config.map { ["--config=" + $0] } ?? []).resolved(
+    private func load(_ environment: [String: String]) throws -> LoadedConfiguration {
+        try NodeCommand.parse(config.map { ["--config=" + $0] } ?? []).load(
             environment: environment,
-            defaultFiles: ConfigurationFiles.existing(environment: environment, asBuildkitd: false), inherited: nil)
+            defaultFiles: ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: false), inherited: nil)
     }
 
     private func diagnoseMachine(_ environment: [String: String]) async -> [Finding] {
@@ -74,18 +74,18 @@ struct DoctorCommand: AsyncParsableCommand {
             try NamespaceEntry.enter()
             Terminal.printError("peerbuild: no node answers; checking this machine with a temporary one")
             check = .configuration
-            let configuration = try settings(environment)
+            let loaded = try load(environment)
             check = .key
-            let parameters = try configuration.parameters()
-            let source = configuration.files.isEmpty ? "no file" : configuration.files.joined(separator: ", ")
-            let warnings = configuration.remarks.map {
+            let configuration = try loaded.configuration.prepared()
+            let source = loaded.files.isEmpty ? "no file" : loaded.files.joined(separator: ", ")
+            let warnings = loaded.warnings.map {
                 Finding(.warning, .configuration, $0, remedy: "see docs/how-to/use-buildkitd-toml.md")
             }
             let silent = Logger(label: "doctor") { _ in SwiftLogNoOpLogHandler() }
             return ([Finding(.ok, .configuration, "valid (\(source))")] + warnings).map { $0.at(configuration.name) }
-                + (await MachineDiagnosis.run(parameters, logger: silent))
+                + (await MachineDiagnosis.run(configuration, logger: silent))
         } catch {
-            let texts = (error as? NodeConfigurationError)?.faults ?? ["\(error)"]
+            let texts = (error as? ConfigurationError)?.problems ?? ["\(error)"]
             return texts.map { text in
                 var finding = Finding(.error, check, describing: text)
                 if finding.remedy.isEmpty { finding.remedy = "correct it, and run `peerbuild node --check-config`" }

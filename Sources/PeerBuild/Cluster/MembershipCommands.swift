@@ -1,3 +1,4 @@
+internal import Daemon
 internal import ArgumentParser
 internal import Client
 internal import Protos
@@ -32,7 +33,7 @@ struct DrainOptions: ParsableArguments {
     @Option(help: "Longest wait, such as 10m; the node's --drain-timeout by default.") var timeout: DurationArgument?
 
     func validate() throws {
-        guard let timeout, timeout.nanoseconds / 1_000_000_000 > NodeConfiguration.drainSecondsMax else { return }
+        guard let timeout, .nanoseconds(timeout.nanoseconds) > NodeConfiguration.drainTimeoutMax else { return }
         throw ValidationError("--timeout must be 24h at most")
     }
 

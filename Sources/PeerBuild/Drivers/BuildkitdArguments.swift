@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Daemon
 internal import Worker
 
 /// The command line of buildkitd, in a node's terms.
@@ -16,9 +18,9 @@ struct BuildkitdArguments {
         "debugaddr", "group", "otel-socket-path", "oci-worker-snapshotter", "oci-cni-pool-size",
     ]
     /// Flags that are a setting of the node under another name.
-    private static let renamed: [String: NodeSettings.Key] = [
-        "oci-worker-labels": .label, "oci-worker-platform": .platform, "oci-worker-net": .networkMode,
-        "oci-worker-binary": .runtime, "allow-insecure-entitlement": .entitlement, "addr": .addr,
+    private static let renamed = [
+        "oci-worker-labels": "label", "oci-worker-platform": "platform", "oci-worker-net": "network-mode",
+        "oci-worker-binary": "runtime", "allow-insecure-entitlement": "allow-insecure-entitlement", "addr": "addr",
     ]
     /// Flags whose meaning a node cannot give, by their beginning.
     private static let refused = ["oci-", "containerd-", "proxy-network"]
@@ -26,11 +28,11 @@ struct BuildkitdArguments {
     /// The arguments for `peerbuild node`.
     private(set) var passed: [String] = []
     /// What the other flags say; its remarks name those without effect.
-    private(set) var settings = NodeSettings()
-    private var faults: [String] = []
+    private(set) var values = SettingValues()
+    private var problems: [String] = []
 
     /// Reads flags with one dash or two, and values behind `=` or as the next argument.
-    init(_ arguments: [String]) throws(NodeConfigurationError) {
+    init(_ arguments: [String]) throws(ConfigurationError) {
         var rest = arguments[...]
         while let argument = rest.popFirst() {
             let parts = argument.drop { $0 == "-" }.split(
@@ -41,17 +43,17 @@ struct BuildkitdArguments {
                     argument.hasPrefix("-") && name.count > 1 ? "--" + parts.joined(separator: "=") : argument)
             }
         }
-        guard faults.isEmpty else { throw NodeConfigurationError(faults: faults, isUsage: true) }
+        guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }
     }
 
     /// What holds unless flags, environment or file say otherwise.
-    static func defaults(hasKey: Bool) -> NodeSettings {
-        var settings = NodeSettings()
-        settings.set(.root, [root], origin: "--root")
-        settings.set(.addr, [socket, NodeConfiguration.defaultSocket], origin: "--addr")
+    static func defaults(hasKey: Bool) -> SettingValues {
+        var values = SettingValues()
+        values.set(\.root, [root], origin: nil)
+        values.set(\.api.addresses, [socket, LoadedConfiguration.defaultSocket], origin: nil)
         // Lone builders may share the machine's network.
-        if !hasKey { settings.set(.bind, ["127.0.0.1:0"], origin: "--bind") }
-        return settings
+        if !hasKey { values.set(\.cluster.bind, ["127.0.0.1:0"], origin: nil) }
+        return values
     }
 
     /// False if buildkitd has no such flag without a value.
@@ -59,18 +61,16 @@ struct BuildkitdArguments {
         let known = ["debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled"]
         guard Self.idleSwitches.contains(name) || known.contains(name) else { return false }
         guard let isOn = BuildxSyntax.boolean(text ?? "true") else {
-            faults.append("--\(name): \"\(text ?? "")\" must be true or false")
+            problems.append("--\(name): \"\(text ?? "")\" must be true or false")
             return true
         }
         switch name {
-        case "oci-worker-gc": settings.set(.collects, ["\(isOn)"], origin: "--\(name)")
-        case "oci-worker-no-process-sandbox": settings.set(.noProcessSandbox, ["\(isOn)"], origin: "--\(name)")
+        case "oci-worker-gc": values.set(\.disk.collects, ["\(isOn)"], origin: "--\(name)")
+        case "oci-worker-no-process-sandbox": values.set(\.worker.sharesPIDNamespace, ["\(isOn)"], origin: "--\(name)")
         case _ where !isOn: break
-        case "debug", "trace": settings.set(.logLevel, [name], origin: "--\(name)")
-        case "cdi-disabled":
-            settings.devices = DeviceSettings()
-            settings.devices?.directories = []
-        default: settings.remarks.append("--\(name) has no effect in PeerBuild")
+        case "debug", "trace": values.set(\.log.level, [name], origin: "--\(name)")
+        case "cdi-disabled": values.set(\.worker.disablesDevices, ["true"], origin: "--\(name)")
+        default: values.warnings.append("--\(name) has no effect in PeerBuild")
         }
         return true
     }
@@ -84,23 +84,24 @@ struct BuildkitdArguments {
         // An unknown flag may have no value, and the next argument is a flag then.
         let text = inline ?? (rest.first?.hasPrefix("-") == false ? rest.removeFirst() : "")
         switch name {
-        case _ where Self.idleOptions.contains(name): settings.remarks.append("\(origin) has no effect in PeerBuild")
+        case _ where Self.idleOptions.contains(name): values.warnings.append("\(origin) has no effect in PeerBuild")
         case "oci-worker" where text == "auto" || BuildxSyntax.boolean(text) == true: break
         case "containerd-worker" where text == "auto" || BuildxSyntax.boolean(text) == false: break
         case "oci-worker-gc-keepstorage": readSpace(text, origin: origin)
         case "oci-max-parallelism":
             guard text != "0" else { break }
-            settings.set(.slots, [text], origin: origin)
-            settings.set(.spareSlots, ["0"], origin: origin)
+            values.set(\.worker.slots, [text], origin: origin)
+            values.set(\.worker.spareSlots, ["0"], origin: origin)
         default:
-            guard let key = Self.renamed[name] else {
-                faults.append(
+            guard let flag = Self.renamed[name], let setting = NodeConfiguration.settings.first(where: { $0.flag == flag })
+            else {
+                problems.append(
                     "\(origin)\(text.isEmpty ? "" : " " + text): PeerBuild cannot do this; leave the flag out")
                 break
             }
-            let texts = key.isList ? text.split(separator: ",").map(String.init) : [text]
-            if text.isEmpty { faults.append("\(origin) needs a value") }
-            settings.set(key, (settings.values[key]?.texts ?? []) + texts, origin: origin)
+            let texts = setting.syntax.isList ? text.split(separator: ",").map(String.init) : [text]
+            if text.isEmpty { problems.append("\(origin) needs a value") }
+            values.set(setting.property, (values[setting.property]?.texts ?? []) + texts, origin: origin)
         }
         return true
     }
@@ -108,11 +109,12 @@ struct BuildkitdArguments {
     /// Reads `RESERVED[,FREE[,MAXIMUM]]` in megabytes; an empty part or 0 sets nothing.
     private mutating func readSpace(_ text: String, origin: String) {
         let parts = text.split(separator: ",", maxSplits: 2, omittingEmptySubsequences: false)
-        for (key, part) in zip([NodeSettings.Key.cacheReserved, .cacheFreeMin, .cacheMax], parts) where !part.isEmpty {
+        let limits: [SettingValues.Property] = [\.disk.reserved, \.disk.minimumFree, \.disk.maximum]
+        for (key, part) in zip(limits, parts) where !part.isEmpty {
             guard let megabytes = UInt32(part) else {
-                return faults.append("\(origin): \"\(text)\" must be RESERVED[,FREE[,MAXIMUM]] in megabytes")
+                return problems.append("\(origin): \"\(text)\" must be RESERVED[,FREE[,MAXIMUM]] in megabytes")
             }
-            if megabytes > 0 { settings.set(key, ["\(Int64(megabytes) * 1_000_000)"], origin: origin) }
+            if megabytes > 0 { values.set(key, ["\(Int64(megabytes) * 1_000_000)"], origin: origin) }
         }
     }
 }

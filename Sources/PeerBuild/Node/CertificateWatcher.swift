@@ -13,7 +13,7 @@ struct CertificateWatcher: Sendable {
     private let initial: [Data?]
 
     /// Call it before the servers read the files, so that no change is missed.
-    init(_ files: TLSFiles) {
+    init(_ files: APITLS) {
         paths = [files.authority, files.certificate, files.key].compactMap(\.self)
         initial = paths.map { FileManager.default.contents(atPath: $0) }
     }

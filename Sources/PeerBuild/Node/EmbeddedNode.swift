@@ -2,9 +2,7 @@ internal import ControlAPI
 internal import ClusterModel
 internal import Foundation
 internal import Logging
-internal import OCI
 internal import Daemon
-internal import Sodium
 
 /// A node inside the process of one command, for a first build without a daemon.
 ///
@@ -61,18 +59,14 @@ struct EmbeddedNode {
         do {
             try FileManager.default.createDirectory(
                 atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
-            var parameters = NodeParameters(
-                name: name, root: root(environment), bind: PeerAddress(host: "127.0.0.1", port: 0),
-                keys: try .withoutKey())
-            parameters.slots = NodeParameters.defaultSlots
-            parameters.platforms = [.host]
-            parameters.version = PeerBuildCommand.version
-            parameters.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))
-            parameters.seed = RandomBytes.seed()
             let socket = directory + "/peerbuild.sock"
+            var configuration = NodeConfiguration()
+            (configuration.name, configuration.root) = (name, root(environment))
+            configuration.api.addresses = [.unix(path: socket)]
+            configuration.cluster.bind.port = 0
+            configuration.worker.slots = CPULimit.count
             let running = try await RunningNode.start(
-                parameters, addresses: [.unix(path: socket)], tls: nil,
-                logger: LogSetup.logger(level: .error, format: .text))
+                configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
             return EmbeddedNode(address: "unix://" + socket, running: running, directory: directory)
         } catch {
             try? FileManager.default.removeItem(atPath: directory)

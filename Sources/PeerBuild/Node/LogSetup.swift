@@ -1,10 +1,11 @@
+internal import Daemon
 internal import Foundation
 internal import Logging
 internal import Telemetry
 
 /// The log of a node: standard error, as text or one JSON object a line.
 enum LogSetup {
-    static func logger(level: LogLevel, format: LogFormat) -> Logger {
+    static func logger(level: NodeConfiguration.Log.Level, format: NodeConfiguration.Log.Format) -> Logger {
         var logger = Logger(label: "peerbuild") { label in
             switch format {
             case .text:

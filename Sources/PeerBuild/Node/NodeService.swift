@@ -13,39 +13,37 @@ extension NodeCommand {
     private static let stopGrace = Duration.seconds(3)
 
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
-    static func serve(_ configuration: NodeConfiguration, inherited: InheritedSockets) async throws {
-        let logger = LogSetup.logger(level: configuration.logLevel, format: configuration.logFormat)
-        for file in configuration.files { logger.info("reading settings from \(file)") }
-        for remark in configuration.remarks { logger.warning("\(remark)") }
-        var parameters = try configuration.parameters()
-        UserDirectories.current?.prepare(for: configuration.apiAddresses)
+    static func serve(_ loaded: LoadedConfiguration, inherited: InheritedSockets) async throws {
+        let logger = LogSetup.logger(level: loaded.configuration.log.level, format: loaded.configuration.log.format)
+        for file in loaded.files { logger.info("reading settings from \(file)") }
+        for warning in loaded.warnings { logger.warning("\(warning)") }
+        var configuration = try loaded.configuration.prepared()
+        let (api, disk) = (configuration.api, configuration.disk)
+        UserDirectories.current?.createSocketDirectory(for: api.serverAddresses)
         do {
             try APIAddress.checkExposure(
-                configuration.apiAddresses, hasTLS: configuration.authenticatesClients,
-                allowsPlaintext: configuration.isInsecure || configuration.toleratesExposedClients)
-            let certificates = configuration.tls.map { CertificateWatcher($0) }
+                api.serverAddresses, hasTLS: api.authenticatesClients,
+                allowsPlaintext: api.isInsecure || loaded.allowsExposedClients)
+            let certificates = api.tls.map { CertificateWatcher($0) }
             let port = try HTTPPort(configuration)
-            port?.enter(in: &parameters)
-            let service = try await RunningNode.start(
-                parameters, addresses: configuration.apiAddresses, inherited: inherited, tls: configuration.apiTLS,
-                logger: logger)
-            setSocketOwners(configuration, except: inherited.addresses, logger)
+            configuration.process.httpAddress = port?.address
+            configuration.process.httpHasTLS = port?.hasTLS ?? false
+            let service = try await RunningNode.start(configuration, inherited: inherited, logger: logger)
+            setSocketOwners(api, except: inherited.addresses, logger)
             let web: HTTPServer?
             do { web = try port?.serve(service, logger: logger) } catch {
                 await service.stop(grace: .zero)
                 throw error
             }
-            if !parameters.disk.collects, parameters.disk.minimumFree != nil || parameters.disk.policies != nil {
+            if !disk.collects, disk.minimumFree != nil || disk.policies != nil {
                 logger.warning(
-                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the ceiling holds")
+                    "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the hard limit is enforced")
             }
             ServiceNotice.ready.send(logger: logger)
-            let tidying = Task { try await StartupCode.release() }
-            defer { tidying.cancel() }
-            let https = parameters.httpHasTLS ? web : nil
+            let https = configuration.process.httpHasTLS ? web : nil
             let reloading = Task { await certificates?.run(api: service.server, https: https, logger: logger) }
             defer { reloading.cancel() }
-            await service.untilToldToStop(logger: logger, notice: .stopping(after: parameters.drainLimit))
+            await service.untilToldToStop(logger: logger, notice: .stopping(after: configuration.cluster.drainTimeout))
             await service.stop(grace: stopGrace)
             await web?.stop()
         } catch {
@@ -54,10 +52,10 @@ extension NodeCommand {
     }
 
     /// Applies `grpc.uid` and `grpc.gid`; after a failure the socket stays with the node's own user and group.
-    private static func setSocketOwners(_ configuration: NodeConfiguration, except: [APIAddress], _ logger: Logger) {
-        guard configuration.socketUser != nil || configuration.socketGroup != nil else { return }
-        for case .unix(let path) in configuration.apiAddresses.filter({ !except.contains($0) })
-        where lchown(path, configuration.socketUser ?? .max, configuration.socketGroup ?? .max) != 0 {
+    private static func setSocketOwners(_ api: NodeConfiguration.API, except: [APIAddress], _ logger: Logger) {
+        guard api.socketUID != nil || api.socketGID != nil else { return }
+        for case .unix(let path) in api.serverAddresses.filter({ !except.contains($0) })
+        where lchown(path, api.socketUID ?? .max, api.socketGID ?? .max) != 0 {
             let reason = String(cString: strerror(errno))
             logger.warning("cannot give \(path) the owner that grpc.uid and grpc.gid name: \(reason)")
         }
@@ -81,25 +79,24 @@ final class RunningNode: Sendable {
     }
 
     static func start(
-        _ parameters: NodeParameters, addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
-        tls: APITLS?, logger: Logger
+        _ configuration: NodeConfiguration, inherited: InheritedSockets = InheritedSockets(), logger: Logger
     ) async throws -> RunningNode {
         DescriptorLimit.raise()
-        var parameters = parameters
-        parameters.treeSender = ClientTreeSender()
-        let tracing = Tracing.ofNode(parameters.name, logger: logger)
-        parameters.spans = tracing?.spans
-        let node = try await Node(parameters, logger: logger)
+        var configuration = configuration
+        let tracing = Tracing.ofNode(configuration.name, logger: logger)
+        configuration.process.spans = tracing?.spans
+        let node = try await Node(configuration, logger: logger)
         do {
             let server = try APIServer(
-                addresses: addresses, inherited: inherited, tls: tls, backend: node.builds, cache: node,
+                addresses: configuration.api.serverAddresses, inherited: inherited, tls: configuration.api.tls,
+                backend: node.builds, cache: node,
                 history: node.history, cluster: node, running: node.history, live: node.live.cluster, door: node.door,
-                telemetry: APITelemetry(node: parameters.name, meters: node.meters, spans: node.spans),
+                telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
-            logger.notice("node \(parameters.name) serves clients at \(shown) and peers at \(node.peerAddress)")
-            if !parameters.hasClusterKey {
+            logger.notice("node \(configuration.name) serves clients at \(shown) and peers at \(node.peerAddress)")
+            if !configuration.process.hasClusterKey {
                 logger.notice(
                     """
                     without --cluster-key-file any program on this machine can join. So secrets, SSH agents and registry \

@@ -9,7 +9,7 @@ extension UserDirectories {
     static let current = apply ? UserDirectories(environment: ProcessInfo.processInfo.environment) : nil
 
     /// Makes the directory of the socket if a node listens there, for this user alone.
-    func prepare(for addresses: [APIAddress]) {
+    func createSocketDirectory(for addresses: [APIAddress]) {
         guard addresses.contains(.unix(path: socket)) else { return }
         // If it cannot be made, the server says so.
         try? FileManager.default.createDirectory(

@@ -1,3 +1,4 @@
+internal import Daemon
 internal import Client
 internal import Foundation
 internal import Logging

@@ -5,7 +5,7 @@ internal import Solver
 
 /// A node's way out of the cluster: it stands in for `NodeDrain`, `Replicator` and `ReplicaReceiver`, and stops the node at its end.
 final class SimulatedDrain {
-    /// As `NodeParameters` and `NodeDrain` have them.
+    /// As `NodeConfiguration` and `NodeDrain` have them.
     private static let limit = Duration.seconds(60)
     private static let lookPeriod = Duration.milliseconds(100)
 

@@ -213,6 +213,14 @@ extension SettingType<AddressBlock> {
     }
 }
 
+extension SettingType<Entitlement> {
+    static var entitlement: Self {
+        let known: [Entitlement] = [.networkHost, .securityInsecure, .device]
+        let names = known.map(\.rawValue).joined(separator: ", ")
+        return .scalar("entitlement", "one of " + names) { text in known.first { $0.rawValue == text } }
+    }
+}
+
 extension SettingType<Platform> {
     static var platform: Self { .scalar("platform", "OS/ARCHITECTURE, such as linux/arm64") { Platform($0) } }
 }

@@ -32,7 +32,7 @@ extension Doctor {
                     remedy: "compare `peerbuild keys list` on both; this is normal for some seconds during a rotation"))
         } else if !findings.contains(where: { $0.check == .key }) {
             let message =
-                settings.hasClusterKey ? "the cluster key is loaded" : "no cluster key: only this machine can join"
+                settings.process.hasClusterKey ? "the cluster key is loaded" : "no cluster key: only this machine can join"
             findings.append(Finding(.ok, .key, message))
         }
         return findings
@@ -65,7 +65,7 @@ extension Doctor {
             // A handshake with this node itself, at another of its addresses, ends the same way.
             let isOwn =
                 address.port == peers.boundPort
-                && (Node.isLoopback(address.host) || peers.toldAddresses.contains(address.host))
+                && (address.isLoopback || peers.toldAddresses.contains(address.host))
             guard !isOwn else { return nil }
             return Finding(
                 .error, .key, "seed \(address) takes the connection but refuses this node",
@@ -118,7 +118,7 @@ extension Doctor {
             Finding(
                 .error, .mtu, "UDP to \(member.name): small datagrams arrive, large ones do not",
                 remedy:
-                    "correct the MTU of the interfaces on the way, or lower --packet-limit from \(settings.packetLimit)"
+                    "correct the MTU of the interfaces on the way, or lower --packet-limit from \(settings.cluster.packetLimit)"
             )
         ]
     }

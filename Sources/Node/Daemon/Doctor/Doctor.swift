@@ -35,7 +35,7 @@ final class Doctor: Sendable {
     static let requestTimeout = Duration.seconds(5)
     private static let nodesAtOnce = 64
 
-    let settings: NodeParameters
+    let settings: NodeConfiguration
     let peers: PeerParts
     private let executing: ExecutionParts
     private let steps: ContainerExecutor
@@ -43,7 +43,7 @@ final class Doctor: Sendable {
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
-    init(_ settings: NodeParameters, peers: PeerParts, executing: ExecutionParts, steps: ContainerExecutor) {
+    init(_ settings: NodeConfiguration, peers: PeerParts, executing: ExecutionParts, steps: ContainerExecutor) {
         (self.settings, self.peers, self.executing, self.steps) = (settings, peers, executing, steps)
     }
 
@@ -68,7 +68,7 @@ final class Doctor: Sendable {
     func diagnoseNode() async -> [Finding] {
         async let connections = diagnoseConnections()
         async let machine = steps.diagnose()
-        let findings = await diagnoseContainers() + machine + settings.checkCertificates() + connections
+        let findings = await diagnoseContainers() + machine + settings.process.checkCertificates() + connections
         return findings.map { $0.at(settings.name) }
     }
 
@@ -145,5 +145,5 @@ final class Doctor: Sendable {
         await stream.finish()
     }
 
-    var now: Double { settings.wallClock() / .seconds(1) }
+    var now: Double { settings.process.wallClock() / .seconds(1) }
 }

@@ -9,7 +9,7 @@ package enum MachineDiagnosis {
     /// Checks a machine on which no node runs, with a temporary node that does not join the cluster.
     ///
     /// That node keeps its state in a new directory on the file system of `settings.root`, and removes it.
-    package static func run(_ settings: NodeParameters, logger: Logger) async -> [Finding] {
+    package static func run(_ settings: NodeConfiguration, logger: Logger) async -> [Finding] {
         let files = FileManager.default
         var parent = URL(fileURLWithPath: settings.root)
         while !files.fileExists(atPath: parent.path) { parent.deleteLastPathComponent() }
@@ -22,19 +22,19 @@ package enum MachineDiagnosis {
         return await run(trial, root: settings.root, logger).map { $0.at(settings.name) }
     }
 
-    private static func run(_ trial: NodeParameters, root: String, _ logger: Logger) async -> [Finding] {
+    private static func run(_ trial: NodeConfiguration, root: String, _ logger: Logger) async -> [Finding] {
         do {
             let node = try await Node(trial, logger: logger)
             let findings = await node.server.doctor.diagnoseNode()
             await node.stop(leaving: false)
-            return findings + (trial.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(trial.bind) is free")])
+            return findings + (trial.cluster.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(trial.cluster.bind) is free")])
         } catch {
             let text = "\(error)".replacing(trial.root, with: root)
             switch error {
-            case WireError.bind where trial.bind.port != 0:
+            case WireError.bind where trial.cluster.bind.port != 0:
                 var other = trial
                 other.root += "/retry"
-                other.bind = PeerAddress(host: trial.bind.host, port: 0)
+                other.cluster.bind = PeerAddress(host: trial.cluster.bind.host, port: 0)
                 return [Finding(.error, .ports, describing: text)] + (await run(other, root: root, logger))
             case NodeError.root: return [Finding(.error, .overlayfs, describing: text)]
             default: return [Finding(.error, .node, describing: text)]

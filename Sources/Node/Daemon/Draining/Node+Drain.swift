@@ -29,7 +29,7 @@ extension Node {
 
     /// Drains the node for good, within its own limit, and logs how that goes; ends at once when the task is cancelled.
     package func drainBeforeStop() async {
-        guard settings.drainLimit > .zero else { return }
+        guard settings.cluster.drainTimeout > .zero else { return }
         let last = Mutex("")
         try? await server.drains.own.run(within: nil, beforeStop: true) { [logger] news in
             guard last.withLock({ exchange(&$0, with: news.text) }) != news.text else { return }

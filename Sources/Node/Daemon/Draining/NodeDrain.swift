@@ -31,9 +31,9 @@ final class NodeDrain: Sendable {
     /// How far the last drain has come, for the live page.
     var lastWords: String? { words.withLock(\.self) }
 
-    init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
+    init(_ settings: NodeConfiguration, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
     {
-        (name, limit) = (settings.name, settings.drainLimit)
+        (name, limit) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
         self.peers = peers
         self.executing = executing

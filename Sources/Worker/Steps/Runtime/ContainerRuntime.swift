@@ -1,7 +1,7 @@
 internal import Glibc
 
 /// The OCI runtime program that runs containers.
-struct ContainerRuntime {
+package struct ContainerRuntime {
     private static let names = ["crun", "runc"]
     private static let defaultSearchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -13,7 +13,7 @@ struct ContainerRuntime {
     var canLeaveGroups: Bool { isCrun }
 
     /// Uses the configured program, which is a path or a name in `PATH`, or else the first one found.
-    init(configured: String?) throws(OperationError) {
+    package init(configured: String?) throws(OperationError) {
         if let configured, configured.contains("/") {
             guard access(configured, X_OK) == 0 else { throw .runtimeMissing(searched: [configured]) }
             path = configured

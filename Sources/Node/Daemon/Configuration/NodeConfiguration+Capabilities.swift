@@ -1,0 +1,22 @@
+internal import ClusterModel
+internal import Execution
+internal import OCI
+internal import Scheduler
+internal import Worker
+
+extension NodeConfiguration {
+    /// The capabilities that follow from the settings alone.
+    var configuredCapabilities: NodeCapabilities {
+        NodeCapabilities(entitlements: Array(worker.entitlements))
+            .union(worker.networkMode == .none ? .noStepNetwork : [])
+    }
+
+    /// Returns the capabilities of a node with this configuration, including those that it detects.
+    func capabilities(of id: PeerID, steps: ContainerExecutor) -> LocalCapabilities {
+        var nativeFirst = worker.platforms
+        if let native = nativeFirst.firstIndex(of: .host) { nativeFirst.swapAt(0, native) }
+        var node = NodeInfo(peer: id, platforms: nativeFirst, slots: worker.slots)
+        (node.name, node.labels, node.capabilities) = (name, worker.labels, configuredCapabilities)
+        return LocalCapabilities(node, devices: DeviceListing(devices), steps: steps)
+    }
+}
