@@ -7,18 +7,6 @@ extension RecordStore {
     /// Rows that one query of a scan reads; lookups wait meanwhile.
     private static let scanPageRows = 256
 
-    static let invalidationSchema = [
-        "ALTER TABLE records ADD COLUMN lineage BLOB",
-        "ALTER TABLE aliases ADD COLUMN reads BLOB",
-        """
-        CREATE TABLE invalidations (
-            key BLOB PRIMARY KEY CHECK (length(key) = 32), generation INTEGER NOT NULL, holder INTEGER
-        ) WITHOUT ROWID
-        """,
-        "CREATE TABLE invalidation_horizon (generation INTEGER NOT NULL)",
-        "INSERT INTO invalidation_horizon VALUES (0)",
-    ]
-
     /// Reads the stored table.
     package func invalidations() throws(RecordStoreError) -> InvalidationTable {
         var table = InvalidationTable(
@@ -42,7 +30,7 @@ extension RecordStore {
                     ON CONFLICT (key) DO UPDATE SET generation = ?2, holder = ?3 WHERE generation < ?2
                     """,
                     [
-                        .blob(entry.key.digest.bytes), .integer(entry.generation),
+                        entry.key.value, .integer(entry.generation),
                         entry.holder.map { .integer(Int64(bitPattern: $0.rawValue)) } ?? .null,
                     ])
             }
@@ -65,7 +53,7 @@ extension RecordStore {
             "SELECT alias, reads, created FROM aliases JOIN records USING (key) WHERE reads IS NOT NULL AND alias",
             table,
             createdMin)
-        var deleted = (records + aliases).compactMap { $0[0].digest.map(CacheKey.init) }
+        var deleted = (records + aliases).compactMap { $0[0].cacheKey }
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
         guard !deleted.isEmpty || horizon > table.horizon else { return [] }
         try changing { (connection) throws(RecordStoreError) in
@@ -90,20 +78,6 @@ extension RecordStore {
             for row in page where (row[2].integer ?? 0) < createdMin || row[1].lineage.map(table.isValid) != true {
                 invalid.append([row[0], row[1]])
             }
-        }
-    }
-}
-
-extension SQLiteConnection.Value {
-    /// An empty lineage is stored as NULL.
-    init(_ lineage: Lineage) { self = lineage.runs.isEmpty ? .null : .blob(lineage.encoded) }
-
-    /// Nil if the value is corrupt.
-    var lineage: Lineage? {
-        switch self {
-        case .null: Lineage()
-        case .blob(let bytes): try? Lineage(decoding: bytes)
-        default: nil
         }
     }
 }
