@@ -468,7 +468,7 @@ package struct NodeConfiguration: Sendable {
         package var evictionDelay = Duration.milliseconds(500)
 
         /// Whether only nodes with the key can join. Without a key, any program on this machine can.
-        package var hasClusterKey: Bool { keys?.isSecret ?? false }
+        package var hasClusterKey: Bool { keys?.hasClusterKey ?? false }
     }
 }
 
