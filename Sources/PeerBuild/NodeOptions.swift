@@ -8,20 +8,21 @@ struct NodeOptions: ParsableArguments {
     @Option(
         name: [.customLong("addr"), .customShort("H")],
         help: ArgumentHelp(
-            "Node address: unix:///PATH or tcp://HOST:PORT. Several, separated by commas, are tried in order.",
+            "Node to connect to: unix:///PATH or tcp://HOST:PORT; a comma-separated list is tried in order "
+                + "(default: $PEERBUILD_HOST, $BUILDKIT_HOST or the local socket)",
             valueName: "address"))
     var address: String?
 
-    @Option(name: .customLong("tlscacert"), help: "CA certificate to verify the node with.")
+    @Option(name: .customLong("tlscacert"), help: "Trust only node certificates signed by this CA")
     var authority: String?
 
-    @Option(name: .customLong("tlscert"), help: "Client certificate.")
+    @Option(name: .customLong("tlscert"), help: "Path to the TLS client certificate")
     var certificate: String?
 
-    @Option(name: .customLong("tlskey"), help: "Key of the client certificate.")
+    @Option(name: .customLong("tlskey"), help: "Path to the TLS client key")
     var key: String?
 
-    @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate, if it differs from the address.")
+    @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate (default: the host in --addr)")
     var serverName: String?
 
     /// What was asked for, and whether by the user rather than by default.

@@ -10,23 +10,29 @@ struct PeerBuildCommand: AsyncParsableCommand {
 
     static let configuration = CommandConfiguration(
         commandName: "peerbuild",
-        abstract: "Builds container images on a cluster of equal nodes.",
+        abstract: "Build container images on a masterless cluster of BuildKit-compatible nodes",
         discussion: """
-            To begin:
-              peerbuild build -o out .   builds ./Dockerfile, also without a node
-              peerbuild node             runs a node for builds, buildx and buildctl
-              peerbuild status           shows the nodes of the cluster
-              peerbuild why              tells why steps of the last build ran again
-              peerbuild doctor           checks this machine and its cluster
+            Get started:
+              peerbuild build -o out .   Build ./Dockerfile, even without a running node
+              peerbuild node             Run a node for peerbuild, buildx and buildctl
+              peerbuild status           Show the nodes of the cluster
             """,
         version: version,
-        subcommands: [
-            NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
-            ReplayCommand.self, StatusCommand.self, TopCommand.self,
-            ExplainCommand.self, WhyCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self,
-            UncordonCommand.self,
-            CordonCommand.self, LeaveCommand.self,
-            KeysCommand.self, StoreCommand.self, DoctorCommand.self, VersionCommand.self,
+        groupedSubcommands: [
+            CommandGroup(
+                name: "Build",
+                subcommands: [
+                    BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self, WhyCommand.self,
+                    ExplainCommand.self,
+                ]),
+            CommandGroup(
+                name: "Cluster",
+                subcommands: [
+                    NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
+                    UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self,
+                ]),
+            CommandGroup(name: "Cache", subcommands: [DiskUsageCommand.self, PruneCommand.self, StoreCommand.self]),
+            CommandGroup(name: "Other", subcommands: [DoctorCommand.self, VersionCommand.self]),
         ])
 
     static func main() async {

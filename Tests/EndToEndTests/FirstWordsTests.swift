@@ -9,7 +9,7 @@ extension EndToEnd {
 
         /// `$NODE` has flags for a node of its own, `$A` is the address of a running one and `$PORT` its port for peers.
         private static let cases: [Case] = [
-            ("$P", 0, "To begin:", "peerbuild build -o out ."),
+            ("$P", 0, "Get started:", "peerbuild build -o out ."),
             ("$P biuld .", 64, "`biuld` is no command", "`peerbuild build`?"),
             ("$P ps", 64, "`ps` is no command", "`peerbuild status`?"),
             ("$P frobnicate", 64, "`frobnicate` is no command of `peerbuild`\n", "`peerbuild --help`"),

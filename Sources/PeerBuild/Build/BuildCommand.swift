@@ -5,13 +5,13 @@ internal import Foundation
 /// `peerbuild build`.
 struct BuildCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "build", abstract: "Builds an image or files from a Dockerfile.", aliases: ["b"])
+        commandName: "build", abstract: "Build an image from a Dockerfile", aliases: ["b"])
 
     @OptionGroup var node: NodeOptions
     @OptionGroup var options: BuildOptions
     @Flag(
         name: [.customShort("d"), .long],
-        help: "Prints the build's reference once the node has the files; the client goes on in the background.")
+        help: "Run the client in the background once the context is uploaded, and print the build's reference")
     var detach = false
 
     func run() async throws {

@@ -6,25 +6,24 @@ internal import Rootless
 /// `peerbuild store`.
 struct StoreCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "store", abstract: "Checks and repairs the layers and blobs of a node.",
+        commandName: "store", abstract: "Manage a node's stored layers and blobs",
         subcommands: [VerifyCommand.self])
 
     /// `peerbuild store verify`.
     struct VerifyCommand: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
-            commandName: "verify", abstract: "Hashes every layer and blob again and lists damaged ones.",
+            commandName: "verify", abstract: "Verify all layers and blobs, and list corrupt ones",
             discussion: """
-                Exits with 1 if there are any. The node may run meanwhile, except with --repair, which takes damaged \
-                layers and blobs out of use. When the node needs the layer, it fetches only the bad parts from a peer; \
-                it fetches a whole blob again, from a peer or its registry.
+                Exits with 1 if anything is corrupt. The node may be running, except with --repair. After a repair, the \
+                node fetches the corrupt parts of a layer from a peer, and a corrupt blob from a peer or its registry.
                 """)
 
-        @Option(help: "The node's root directory.") var root = LoadedConfiguration.defaultRoot
-        @Flag(help: "Takes damaged layers and blobs out of use.") var repair = false
+        @Option(help: "Root directory of the node (default: that of `peerbuild node`)") var root: String?
+        @Flag(help: "Quarantine corrupt layers and blobs") var repair = false
 
         func run() async throws {
             try NamespaceEntry.enter()
-            let store = try StoreVerification(root: root, settingAside: repair)
+            let store = try StoreVerification(root: root ?? LoadedConfiguration.defaultRoot, settingAside: repair)
             let damagedBlobs = try verifyBlobs(of: store)
             let damagedLayers = try verifyLayers(of: store)
             if damagedBlobs + damagedLayers > 0 { throw ExitCode(1) }

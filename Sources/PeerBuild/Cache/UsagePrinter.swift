@@ -6,11 +6,11 @@ internal import Synchronization
 
 /// Prints what nodes say of their caches, while they say it.
 final class UsagePrinter: Sendable {
-    private let format: StatusCommand.Format
+    private let format: OutputFormat
     private let purpose: UsageReport.Purpose
     private let report = Mutex(UsageReport())
 
-    init(_ format: StatusCommand.Format, of purpose: UsageReport.Purpose) {
+    init(_ format: OutputFormat, of purpose: UsageReport.Purpose) {
         self.format = format
         self.purpose = purpose
     }
@@ -43,6 +43,6 @@ final class UsagePrinter: Sendable {
         }
         guard let ended else { return }
         if let reason = ended.error ?? ended.absence { Terminal.printError("peerbuild: node \(ended.node): \(reason)") }
-        if format == .json { Terminal.printResult(ended.json()) }
+        if format == .json, let line = try? ended.json() { Terminal.printResult(line) }
     }
 }

@@ -85,17 +85,6 @@ struct UsageReport: Sendable, Hashable {
     private var sorted: [Node] { nodes.values.sorted { $0.node < $1.node } }
 }
 
-extension UsageReport.Node {
-    /// One line.
-    func json() -> String {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        encoder.dateEncodingStrategy = .iso8601
-        // Plain values: there is nothing that could not be written.
-        return (try? encoder.encode(self)).map { String(decoding: $0, as: UTF8.self) } ?? ""
-    }
-}
-
 extension UsageReport.Record {
     init(_ message: Moby_Buildkit_V1_UsageRecord) {
         id = message.id

@@ -14,15 +14,15 @@ struct DoctorCommand: AsyncParsableCommand {
     private static let timeout = Duration.seconds(300)
 
     static let configuration = CommandConfiguration(
-        commandName: "doctor", abstract: "Checks a machine and its cluster, and prints a remedy for each problem.",
+        commandName: "doctor", abstract: "Diagnose problems of this machine and its cluster",
         discussion: """
             If a node answers, every member of its cluster checks itself. Otherwise this machine is checked with the \
             settings that `peerbuild node` would have. Exits with 1 if a check finds an error.
             """)
 
     @OptionGroup var node: NodeOptions
-    @Option(help: "Configuration file of a node that does not run yet.") var config: String?
-    @Option(help: "table or json.") var format = StatusCommand.Format.table
+    @Option(help: "Configuration file of a node that is not running yet") var config: String?
+    @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
@@ -98,13 +98,6 @@ struct DoctorCommand: AsyncParsableCommand {
 /// What `doctor` prints; the field names of the JSON form are a contract.
 struct DoctorReport: Encodable {
     let findings: [Finding]
-
-    /// One line.
-    func json() throws -> String {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        return String(decoding: try encoder.encode(self), as: UTF8.self)
-    }
 
     /// For each node the checks that passed in one line, then each problem with its remedy.
     func text(columns: Int = Terminal.resultColumns) -> String {

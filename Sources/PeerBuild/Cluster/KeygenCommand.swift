@@ -7,8 +7,8 @@ struct KeygenCommand: ParsableCommand {
 
     static let configuration = CommandConfiguration(
         commandName: "keygen",
-        abstract: "Prints a new cluster key.",
-        discussion: "Keep it in a file that only the node's user can read (mode 0600): peerbuild keygen > key")
+        abstract: "Generate a cluster key",
+        discussion: "Store it in a file that only the node's user can read: (umask 077; peerbuild keygen > key)")
 
     func run() {
         var random = SystemRandomNumberGenerator()

@@ -7,7 +7,7 @@ internal import Synchronization
 /// `peerbuild top`.
 struct TopCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "top", abstract: "Shows what all nodes run and what waits, as it happens.")
+        commandName: "top", abstract: "Display a live view of running and queued steps")
 
     /// The size of a screen that is no terminal.
     private static let plainSize = (columns: 80, rows: Int.max)
@@ -15,7 +15,7 @@ struct TopCommand: AsyncParsableCommand {
     private static let patience = Duration.seconds(3)
 
     @OptionGroup var node: NodeOptions
-    @Flag(help: "Print one picture and end, as without a terminal.") var once = false
+    @Flag(help: "Print the view once and exit, as without a terminal") var once = false
 
     func run() async throws {
         let isLive = !once && isatty(STDOUT_FILENO) == 1

@@ -38,8 +38,8 @@ enum LinkedPrograms {
 /// The commands of `buildctl` that the drivers give.
 private struct BuildctlCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "buildctl", abstract: "PeerBuild's stand-in for buildctl, for the drivers of buildx.",
-        discussion: "It has only the commands that they give. To build, use `peerbuild build` or the real buildctl.",
+        commandName: "buildctl", abstract: "Provide the buildctl commands that the drivers of buildx need",
+        discussion: "To build, use `peerbuild build` or the real buildctl.",
         subcommands: [Dial.self, Debug.self])
 
     @OptionGroup var node: NodeOptions
@@ -52,7 +52,7 @@ private struct BuildctlCommand: ParsableCommand {
 
     struct Dial: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
-            commandName: "dial-stdio", abstract: "Connects standard input and output to the node.")
+            commandName: "dial-stdio", abstract: "Proxy standard input and output to the node")
         /// buildx runs the command as soon as the container has started, and does not run it again.
         private static let startTimeout = Duration.seconds(30)
 
@@ -77,11 +77,11 @@ private struct BuildctlCommand: ParsableCommand {
     }
 
     struct Debug: ParsableCommand {
-        static let configuration = CommandConfiguration(abstract: "Looks at the node.", subcommands: [Workers.self])
+        static let configuration = CommandConfiguration(abstract: "Inspect the node", subcommands: [Workers.self])
     }
 
     struct Workers: AsyncParsableCommand {
-        static let configuration = CommandConfiguration(abstract: "Lists workers; fails unless the node takes builds.")
+        static let configuration = CommandConfiguration(abstract: "List workers; fails unless the node accepts builds")
 
         @OptionGroup var node: NodeOptions
 

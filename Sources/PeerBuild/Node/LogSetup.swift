@@ -48,10 +48,6 @@ private struct JSONLogHandler: LogHandler {
         fields["time"] = Date().formatted(.iso8601)
         fields["level"] = event.level.rawValue
         fields["msg"] = "\(event.message)"
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        guard var line = try? encoder.encode(fields) else { return }
-        line.append(UInt8(ascii: "\n"))
-        try? FileHandle.standardError.write(contentsOf: line)
+        if let line = try? fields.json() { Terminal.printError(line) }
     }
 }

@@ -1,3 +1,4 @@
+internal import ClusterCache
 internal import Cluster
 package import ClusterModel
 package import Execution

@@ -5,11 +5,11 @@ internal import Foundation
 /// `peerbuild attach`.
 struct AttachCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "attach", abstract: "Shows a build of any node from its beginning, and ends as it does.")
+        commandName: "attach", abstract: "Follow the progress of a build and wait for its result")
 
     @OptionGroup var node: NodeOptions
-    @Option(help: "auto, tty, plain, quiet or rawjson.") var progress: ProgressMode?
-    @Argument(help: "Reference of the build.") var build: String
+    @Option(help: "Set the type of progress output") var progress: ProgressMode?
+    @Argument(help: "Reference of the build") var build: String
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
@@ -32,19 +32,5 @@ struct AttachCommand: AsyncParsableCommand {
             Terminal.printError("peerbuild: the build goes on; `peerbuild cancel \(build)` ends it")
             throw ExitCode(ExitStatus.cancelled)
         }
-    }
-}
-
-/// `peerbuild cancel`.
-struct CancelCommand: AsyncParsableCommand {
-    static let configuration = CommandConfiguration(
-        commandName: "cancel", abstract: "Cancels a build of any node and any client.")
-
-    @OptionGroup var node: NodeOptions
-    @Argument(help: "Reference of the build.") var build: String
-
-    func run() async throws {
-        try await node.withNode { [build] in try await AttachedBuild(reference: build).cancel(on: $0) }
-        Terminal.printError("peerbuild: build \(build) is cancelled")
     }
 }

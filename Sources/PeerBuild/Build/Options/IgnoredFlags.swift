@@ -2,8 +2,8 @@ internal import ArgumentParser
 
 /// Flags of `docker buildx build` that have no meaning here; each gets a warning.
 struct IgnoredFlags: ParsableArguments {
-    @Option(help: "Has no effect; --addr selects the node.") var builder: String?
-    @Flag(name: [.customShort("D"), .long], help: "Has no effect; see --progress plain and `peerbuild explain`.")
+    @Option(help: "Ignored; use --addr to select the node") var builder: String?
+    @Flag(name: [.customShort("D"), .long], help: "Ignored; use --progress plain or `peerbuild explain`")
     var debug = false
     // buildx hides and ignores these as well.
     @Flag(help: .hidden) var compress = false

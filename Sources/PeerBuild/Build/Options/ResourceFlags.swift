@@ -1,14 +1,15 @@
+internal import GoFormats
 internal import ArgumentParser
 
 /// `--resource`, and the older flags for single resources.
 struct ResourceFlags: ParsableArguments {
     @Option(
         name: .customLong("resource"),
-        help:
-            "Limit of each RUN step: memory, memory-swap, cpu-shares, cpu-period, cpu-quota, cpuset-cpus or cpuset-mems=VALUE."
-    )
+        help: ArgumentHelp(
+            "Limit each RUN step (format: NAME=VALUE): memory, memory-swap, cpu-shares, cpu-period, cpu-quota, "
+            + "cpuset-cpus or cpuset-mems"))
     var resources: [String] = []
-    @Option(name: [.customShort("m"), .long], help: "Short for --resource memory=SIZE, such as 2g.") var memory: String?
+    @Option(name: [.customShort("m"), .long], help: "Shorthand for --resource memory=SIZE, such as 2g") var memory: String?
     @Option(help: .hidden) var memorySwap: String?
     @Option(name: [.customShort("c"), .long], help: .hidden) var cpuShares: String?
     @Option(help: .hidden) var cpuPeriod: String?
@@ -28,7 +29,7 @@ struct ResourceFlags: ParsableArguments {
             let parsed: String?
             switch name {
             case "memory-swap" where value == "-1": parsed = value
-            case "memory", "memory-swap": parsed = DockerSize(argument: value).map { "\($0.bytes)" }
+            case "memory", "memory-swap": parsed = ByteSize.parse(value).map { "\($0)" }
             case "cpu-shares", "cpu-period", "cpu-quota": parsed = Int64(value).map { "\(max(0, $0))" }
             case "cpuset-cpus", "cpuset-mems": parsed = value
             default:

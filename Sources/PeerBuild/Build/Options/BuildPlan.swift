@@ -170,7 +170,7 @@ struct BuildPlan {
             request.attributes["no-cache"] = options.noCacheFilter.joined(separator: ",")
         }
         if options.pull { request.attributes["image-resolve-mode"] = "pull" }
-        if let size = options.sharedMemory { request.attributes["shm-size"] = String(size.bytes) }
+        if let size = options.sharedMemory { request.attributes["shm-size"] = String(size) }
         if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
         request.attributes["peerbuild.priority"] = options.priority
         request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
@@ -302,9 +302,7 @@ struct BuildPlan {
         }
         guard !request.cacheImports.isEmpty else { return }
         let imports = request.cacheImports.map { CacheImport(type: $0.type, attributes: $0.attributes) }
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        request.attributes["cache-imports"] = String(decoding: try encoder.encode(imports), as: UTF8.self)
+        request.attributes["cache-imports"] = try imports.json()
     }
 
     /// Field names as BuildKit's JSON has them.

@@ -7,11 +7,11 @@ internal import Foundation
 /// `peerbuild explain`.
 struct ExplainCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "explain", abstract: "Shows where each step of a build ran, and why.")
+        commandName: "explain", abstract: "Show where each step of a build ran, and why")
 
     @OptionGroup var node: NodeOptions
-    @Option(help: "table or json.") var format = StatusCommand.Format.table
-    @Argument(help: "Reference of the build (default: the node's last one).") var build: String?
+    @Option(help: "Format the output") var format = OutputFormat.table
+    @Argument(help: "Reference of the build (default: the node's last build)") var build: String?
 
     func run() async throws {
         let (format, build) = (format, build)

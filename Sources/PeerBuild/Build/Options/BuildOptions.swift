@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import ArgumentParser
 internal import Client
 

@@ -12,7 +12,7 @@ internal import Registry
 /// `peerbuild replay`.
 struct ReplayCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "replay", abstract: "Builds an image again from its provenance, and compares.")
+        commandName: "replay", abstract: "Rebuild an image from its provenance")
 
     @OptionGroup var node: NodeOptions
     @OptionGroup var options: ReplayOptions

@@ -6,7 +6,7 @@ internal import Foundation
 /// `peerbuild keys`: the cluster keys, changed while the cluster runs.
 struct KeysCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "keys", abstract: "Shows and changes the cluster's keys.",
+        commandName: "keys", abstract: "Manage cluster keys",
         discussion: """
             A command returns when all live members have the change. `keys rotate` replaces all keys in one command; \
             install, use and remove are its steps.
@@ -14,23 +14,23 @@ struct KeysCommand: AsyncParsableCommand {
         subcommands: [List.self, Install.self, Use.self, Remove.self, Rotate.self], defaultSubcommand: List.self)
 
     struct List: AsyncParsableCommand {
-        static let configuration = CommandConfiguration(commandName: "list", abstract: "Shows the keys of a node.")
+        static let configuration = CommandConfiguration(commandName: "list", abstract: "List the keys of a node")
 
         @OptionGroup var node: NodeOptions
-        @Option(help: "table or json.") var format = StatusCommand.Format.table
+        @Option(help: "Format the output") var format = OutputFormat.table
 
         func run() async throws { try await KeysCommand.run(node, .list, format: format) }
     }
 
     struct Install: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
-            commandName: "install", abstract: "Gives all members a new key, which does not encrypt yet.",
+            commandName: "install", abstract: "Install a new key on all nodes, for decryption only",
             discussion:
-                "Give the key in a file or on standard input: other users can see command lines.")
+                "The key is read from a file or standard input, because other users can see command lines.")
 
         @OptionGroup var node: NodeOptions
-        @Option(help: "table or json.") var format = StatusCommand.Format.table
-        @Argument(help: "File with one key as `peerbuild keygen` prints it; - reads standard input.") var file: String
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: "File with one key from `peerbuild keygen`, or - for standard input") var file: String
 
         func run() async throws {
             try await KeysCommand.run(node, .install, key: try Self.key(in: file), format: format)
@@ -60,11 +60,11 @@ struct KeysCommand: AsyncParsableCommand {
     }
 
     struct Use: AsyncParsableCommand {
-        static let configuration = CommandConfiguration(commandName: "use", abstract: "Encrypts with an installed key.")
+        static let configuration = CommandConfiguration(commandName: "use", abstract: "Encrypt with an installed key")
 
         @OptionGroup var node: NodeOptions
-        @Option(help: "table or json.") var format = StatusCommand.Format.table
-        @Argument(help: "First digits of the key's fingerprint.") var key: String
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: "Prefix of the key's fingerprint") var key: String
 
         func run() async throws { try await KeysCommand.run(node, .use, key: key, format: format) }
     }
@@ -72,11 +72,11 @@ struct KeysCommand: AsyncParsableCommand {
     struct Remove: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "remove",
-            abstract: "Retires a key. It still works until its grace period (cluster.key-grace) ends.")
+            abstract: "Retire a key; it is still accepted during its grace period (--key-grace)")
 
         @OptionGroup var node: NodeOptions
-        @Option(help: "table or json.") var format = StatusCommand.Format.table
-        @Argument(help: "First digits of the key's fingerprint.") var key: String
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: "Prefix of the key's fingerprint") var key: String
 
         func run() async throws { try await KeysCommand.run(node, .remove, key: key, format: format) }
     }
@@ -84,23 +84,20 @@ struct KeysCommand: AsyncParsableCommand {
     struct Rotate: AsyncParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "rotate",
-            abstract: "Replaces the cluster's keys: gives all members a new one and retires the others.")
+            abstract: "Install and use a new key on all nodes, and retire the other keys")
 
         @OptionGroup var node: NodeOptions
-        @Option(help: "table or json.") var format = StatusCommand.Format.table
+        @Option(help: "Format the output") var format = OutputFormat.table
 
         func run() async throws { try await KeysCommand.run(node, .rotate, format: format) }
     }
 
     private static func run(
-        _ node: NodeOptions, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: StatusCommand.Format
+        _ node: NodeOptions, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
     ) async throws {
         let keys = try await node.withNode { try await $0.keys(action, key) }.map(StatusReport.Key.init)
         switch format {
-        case .json:
-            let encoder = JSONEncoder()
-            encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-            Terminal.printResult(String(decoding: try encoder.encode(keys), as: UTF8.self))
+        case .json: Terminal.printResult(try keys.json())
         case .table:
             let rows = keys.map { [$0.fingerprint, $0.state, "\($0.generation)", $0.retiredUntil] }
             Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "OPENS UNTIL"], rows))

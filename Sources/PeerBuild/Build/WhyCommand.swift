@@ -5,14 +5,14 @@ internal import Protos
 /// `peerbuild why`.
 struct WhyCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "why", abstract: "Tells which file or argument made a step run again.",
-        discussion: "Any node answers, for the builds of all nodes and clients that have ended.")
+        commandName: "why", abstract: "Show the cause of a cache miss",
+        discussion: "Works on any node, for all finished builds of the cluster.")
 
     @OptionGroup var node: NodeOptions
-    @Option(help: "Reference of the build (default: the last one with such a step).") var build: String?
-    @Option(help: "Reference of the build to compare with (default: the last one like it).") var against: String?
-    @Option(help: "table or json.") var format = StatusCommand.Format.table
-    @Argument(help: "A part of the step's name, such as make or 3/5 (default: all steps that ran).")
+    @Option(help: "Reference of the build (default: the last build with a matching step)") var build: String?
+    @Option(help: "Reference of the build to compare with (default: the last similar build)") var against: String?
+    @Option(help: "Format the output") var format = OutputFormat.table
+    @Argument(help: "Part of the step's name, such as make or 3/5 (default: all steps that ran)")
     var step: [String] = []
 
     func run() async throws {

@@ -1,0 +1,17 @@
+internal import ArgumentParser
+internal import Client
+internal import Foundation
+
+/// `peerbuild cancel`.
+struct CancelCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "cancel", abstract: "Cancel a build on any node")
+
+    @OptionGroup var node: NodeOptions
+    @Argument(help: "Reference of the build") var build: String
+
+    func run() async throws {
+        try await node.withNode { [build] in try await AttachedBuild(reference: build).cancel(on: $0) }
+        Terminal.printError("peerbuild: build \(build) is cancelled")
+    }
+}

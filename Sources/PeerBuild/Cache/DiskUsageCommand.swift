@@ -1,0 +1,30 @@
+internal import ArgumentParser
+internal import Client
+internal import GoFormats
+internal import Protos
+internal import GarbageCollection
+
+/// `peerbuild du`.
+struct DiskUsageCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "du", abstract: "Show the disk usage of the build cache")
+
+    @OptionGroup var options: NodeOptions
+    @OptionGroup var nodes: CacheNodes
+    @Option(help: "Filter the records, such as type==regular") var filter: [String] = []
+    @Option(help: "Format the output") var format = OutputFormat.table
+
+    func run() async throws {
+        let (names, filter) = (nodes.node, filter)
+        let printer = UsagePrinter(format, of: .kept)
+        try await printer.show(askedFor: names) { tell in
+            try await options.withNode { try await $0.diskUsage(at: names, filter: filter, tell: tell) }
+        }
+    }
+}
+
+/// Whose cache a command is about.
+struct CacheNodes: ParsableArguments {
+    @Option(help: "Select a node by name (repeatable; default: all nodes)") var node: [String] =
+        []
+}

@@ -1,0 +1,19 @@
+internal import Daemon
+internal import ArgumentParser
+internal import Client
+internal import Protos
+internal import Synchronization
+
+/// `peerbuild cordon`: no new steps for a node.
+struct CordonCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "cordon", abstract: "Stop scheduling steps on a node; it still coordinates builds")
+
+    @OptionGroup var options: NodeOptions
+    @Argument(help: "Name or ID of the node") var node: String
+
+    func run() async throws {
+        let node = node
+        try await options.withNode { try await $0.cordon(node: node, true) }
+    }
+}

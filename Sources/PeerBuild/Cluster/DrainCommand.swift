@@ -1,0 +1,49 @@
+internal import Daemon
+internal import ArgumentParser
+internal import Client
+internal import Protos
+internal import Synchronization
+
+/// `peerbuild drain`: makes a node ready to stop.
+struct DrainCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "drain", abstract: "Let a node finish its work and replicate its cache to other nodes",
+        discussion: "The node accepts no new steps or builds until it is uncordoned or restarted.")
+
+    @OptionGroup var options: NodeOptions
+    @OptionGroup var drain: DrainOptions
+    @Argument(help: "Name or ID of the node") var node: String
+
+    func validate() throws {
+        if node.isEmpty { throw ValidationError("the name of the node is empty; `peerbuild status` lists the nodes") }
+    }
+
+    func run() async throws {
+        let last = try await options.withNode { [drain, node] in try await drain.run(node, over: $0) }
+        guard let last else { throw CallFailure("the node is too old to wait for a drain; `peerbuild cordon` works") }
+        guard last.complete else {
+            throw CallFailure("\(last.text); it stays out of service, and you can drain it again")
+        }
+        Terminal.printResult(last.text)
+    }
+}
+
+/// How long a command waits for a drain.
+struct DrainOptions: ParsableArguments {
+    @Option(help: "Maximum time to wait, such as 10m (default: the node's --drain-timeout)") var timeout: DurationArgument?
+
+    func validate() throws {
+        guard let timeout, .nanoseconds(timeout.nanoseconds) > NodeConfiguration.drainTimeoutMax else { return }
+        throw ValidationError("--timeout must be 24h at most")
+    }
+
+    /// Shows what the node says whenever that changes, and returns its last word; nil if the node is too old.
+    func run(_ node: String?, over connection: NodeConnection) async throws -> Peerbuild_V1_DrainProgress? {
+        let shown = Mutex("")
+        return try await connection.drainFully(
+            node: node, milliseconds: timeout.map { UInt32(clamping: $0.nanoseconds / 1_000_000) }
+        ) { text in
+            if shown.withLock({ exchange(&$0, with: text) }) != text { Terminal.printError(text) }
+        }
+    }
+}

@@ -1,0 +1,22 @@
+internal import Daemon
+internal import ArgumentParser
+internal import Client
+internal import Protos
+internal import Synchronization
+
+/// `peerbuild leave`: the addressed node drains, says good-bye and stops.
+struct LeaveCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it")
+
+    @OptionGroup var options: NodeOptions
+    @OptionGroup var drain: DrainOptions
+
+    func run() async throws {
+        try await options.withNode { [drain] connection in
+            let last = try await drain.run(nil, over: connection)
+            Terminal.printError(last?.text ?? "the node is too old to drain; it leaves at once")
+            try await connection.leave()
+        }
+    }
+}
