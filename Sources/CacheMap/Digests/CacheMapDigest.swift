@@ -277,10 +277,9 @@ package struct CacheMapDigest: Sendable {
         for (_, hash) in order.dropFirst(count) where entries[hash]?.isPublished == true { retract(hash) }
         floor = order[max(0, count - 1)].0
     }
-}
 
-// What others are told who ask.
-extension CacheMapDigest {
+    // MARK: Responses
+
     /// All pages as of the last flush.
     package mutating func pages() -> [DigestPage] {
         if let rendered, rendered.sequence == sequence { return rendered.pages }
@@ -314,7 +313,7 @@ extension CacheMapDigest {
         render(high, hashes[middle...], version: version, into: &pages)
     }
 
-    /// What brings the asker up to date, in order; each part fits one message of a stream.
+    /// What brings the requester up to date, in order; each part fits one message of a stream.
     ///
     /// Flush before.
     package mutating func answer(_ request: DigestRequest, at now: MonotonicInstant) -> [DigestPages] {

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Solver
 
 /// The priorities and outlooks of the steps in a `SlotQueue`, the longest step first.

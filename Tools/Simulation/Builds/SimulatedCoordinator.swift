@@ -121,7 +121,7 @@ final class SimulatedCoordinator {
     }
 
     private func end(_ name: BuildID, _ result: Result<Assignment.Input, VertexFailure>) {
-        guard let index = builds.firstIndex(where: { $0.number == Int(name) }) else { return }
+        guard let index = builds.firstIndex(where: { $0.number == Int(name.rawValue) }) else { return }
         world.audit.note(end: result, of: name)
         world.ended(builds.remove(at: index))
         node.after(.milliseconds(100)) { self.tell(.released(build: name)) }

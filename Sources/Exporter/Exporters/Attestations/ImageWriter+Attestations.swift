@@ -1,4 +1,6 @@
+internal import Interfaces
 internal import ContentStore
+internal import ImageSource
 internal import OCI
 internal import Snapshots
 
@@ -16,7 +18,7 @@ extension ImageWriter {
             try await require(draft.predicate, origins: [])
             var predicate = try content.read(draft.predicate.digest)
             if draft.isCoreSBOM, draft.predicateType == StatementDraft.spdx {
-                let layers = SBOMLayers(tree: try snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
+                let layers = SBOMLayers(tree: try loader.snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
                 predicate = layers.added(to: predicate)
             }
             if draft.predicateType.hasPrefix(StatementDraft.provenance) {
@@ -33,7 +35,7 @@ extension ImageWriter {
         _ = try content.put(attestation.config)
         let text = attestation.document.indented
         let digest = try content.put(text)
-        progress("exporting attestation manifest \(digest)", "", 0, 0, true)
+        progress(.done("exporting attestation manifest \(digest)"))
         return AssembledImage.Attested(
             manifest: attestation.descriptor(digest, size: text.count), config: attestation.configDescriptor,
             statements: statements)

@@ -42,7 +42,7 @@ package struct ExportRunner: ExportHost {
 
     /// One run of an exporter.
     package struct Request: Sendable {
-        package var build: BuildID
+        package var build: BuildIdentity
         package var exporter: any Exporter
         /// The position among the build's exporters.
         var index: Int
@@ -55,7 +55,7 @@ package struct ExportRunner: ExportHost {
         var coordinator: PeerID?
 
         package init(
-            build: BuildID, exporter: any Exporter, index: Int, items: [Item], attributes: [String: String],
+            build: BuildIdentity, exporter: any Exporter, index: Int, items: [Item], attributes: [String: String],
             metadata: [String: [UInt8]], isMultiPlatform: Bool, session: (any StepSession)?
         ) {
             self.build = build

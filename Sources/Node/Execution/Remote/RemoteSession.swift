@@ -11,13 +11,13 @@ final class RemoteSession: StepSession {
     /// A client has 60 s, as it may ask its user for a password, and the home node may have to ask a second one.
     private static let answerLimit = Duration.seconds(130)
 
-    private let asker: String
+    private let requester: Requester
     private let coordinator: PeerID
     private let dialer: any PeerDialer
 
-    /// `asker` is what the home node finds the clients by: a vertex that it gave away, or a build.
-    init(asker: String, coordinator: PeerID, dialer: any PeerDialer) {
-        self.asker = asker
+    /// `requester` is what the home node finds the clients by: a vertex that it gave away, or a build.
+    init(requester: Requester, coordinator: PeerID, dialer: any PeerDialer) {
+        self.requester = requester
         self.coordinator = coordinator
         self.dialer = dialer
     }
@@ -45,7 +45,7 @@ final class RemoteSession: StepSession {
         let stream = try await dialer.open(.session, to: coordinator)
         try await stream.send(
             Peerbuild_Peer_V1_SessionRequest.with {
-                $0.build = asker
+                $0.requester = PeerMessage.requester(requester)
                 $0.sshAgent = id
             })
         return StreamDuplex(stream)
@@ -55,7 +55,7 @@ final class RemoteSession: StepSession {
         _ fill: (inout Peerbuild_Peer_V1_SessionRequest) -> Void
     ) async throws -> Peerbuild_Peer_V1_SessionReply {
         var request = Peerbuild_Peer_V1_SessionRequest()
-        request.build = asker
+        request.requester = PeerMessage.requester(requester)
         fill(&request)
         let reply: Peerbuild_Peer_V1_SessionReply = try await dialer.call(
             .session, at: coordinator, request, timeout: Self.answerLimit)
