@@ -1,3 +1,4 @@
+internal import GarbageCollection
 internal import ClusterModel
 internal import Daemon
 internal import Worker

@@ -1,3 +1,4 @@
+internal import Execution
 internal import ControlAPI
 internal import ClusterModel
 internal import Foundation

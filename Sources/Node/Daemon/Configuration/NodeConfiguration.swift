@@ -1,3 +1,4 @@
+internal import ClusterKeys
 internal import ClusterCache
 internal import Cluster
 package import ClusterModel
