@@ -10,23 +10,29 @@ struct PeerBuildCommand: AsyncParsableCommand {
 
     static let configuration = CommandConfiguration(
         commandName: "peerbuild",
-        abstract: "Builds container images on a cluster of equal nodes.",
+        abstract: "Build container images on a masterless cluster of BuildKit-compatible nodes",
         discussion: """
-            To begin:
-              peerbuild build -o out .   builds ./Dockerfile, also without a node
-              peerbuild node             runs a node for builds, buildx and buildctl
-              peerbuild status           shows the nodes of the cluster
-              peerbuild why              tells why steps of the last build ran again
-              peerbuild doctor           checks this machine and its cluster
+            Get started:
+              peerbuild build -o out .   Build ./Dockerfile, even without a running node
+              peerbuild node             Run a node for peerbuild, buildx and buildctl
+              peerbuild status           Show the nodes of the cluster
             """,
         version: version,
-        subcommands: [
-            NodeCommand.self, KeygenCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self,
-            ReplayCommand.self, StatusCommand.self, TopCommand.self,
-            ExplainCommand.self, WhyCommand.self, DiskUsageCommand.self, PruneCommand.self, DrainCommand.self,
-            UncordonCommand.self,
-            CordonCommand.self, LeaveCommand.self,
-            KeysCommand.self, StoreCommand.self, DoctorCommand.self, VersionCommand.self,
+        groupedSubcommands: [
+            CommandGroup(
+                name: "Build",
+                subcommands: [
+                    BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self, WhyCommand.self,
+                    ExplainCommand.self,
+                ]),
+            CommandGroup(
+                name: "Cluster",
+                subcommands: [
+                    NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
+                    UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self,
+                ]),
+            CommandGroup(name: "Cache", subcommands: [DiskUsageCommand.self, PruneCommand.self, StoreCommand.self]),
+            CommandGroup(name: "Other", subcommands: [DoctorCommand.self, VersionCommand.self]),
         ])
 
     static func main() async {
@@ -38,7 +44,6 @@ struct PeerBuildCommand: AsyncParsableCommand {
             if CommandLine.arguments.dropFirst().first == "help", let text = advice.unknownCommand {
                 throw ValidationError(text)
             }
-            if let build = plainBuild { return try await build.run() }
             var command = try parseAsRoot(arguments)
             if var command = command as? any AsyncParsableCommand {
                 try await command.run()
@@ -55,12 +60,6 @@ struct PeerBuildCommand: AsyncParsableCommand {
         let all = CommandLine.arguments.dropFirst()
         guard let command = all.first, command == "build" || command == "b" else { return Array(all) }
         return [command] + BuildxSyntax.normalized(Array(all.dropFirst()))
-    }
-
-    /// A `build` without a fault, parsed without a look at the options of all other commands.
-    private static var plainBuild: BuildCommand? {
-        guard CommandLine.arguments.dropFirst().first == "build" else { return nil }
-        return try? BuildCommand.parse(Array(arguments.dropFirst()))
     }
 
     private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }

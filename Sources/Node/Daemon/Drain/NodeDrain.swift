@@ -32,9 +32,9 @@ final class NodeDrain: Sendable {
     /// How far the last drain has come, for the live page.
     var lastWords: String? { words.withLock(\.self) }
 
-    init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
+    init(_ settings: NodeConfiguration, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
     {
-        (name, limit) = (settings.name, settings.drainLimit)
+        (name, limit) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
         self.peers = peers
         self.executing = executing
@@ -214,7 +214,7 @@ extension Node {
 
     /// Drains the node for good, within its own limit, and logs how that goes; ends at once when the task is cancelled.
     package func drainBeforeStop() async {
-        guard settings.drainLimit > .zero else { return }
+        guard settings.cluster.drainTimeout > .zero else { return }
         let last = Mutex("")
         try? await server.drains.own.run(within: nil, beforeStop: true) { [logger] news in
             guard last.withLock({ exchange(&$0, with: news.text) }) != news.text else { return }

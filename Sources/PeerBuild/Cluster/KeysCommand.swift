@@ -1,0 +1,106 @@
+internal import ArgumentParser
+internal import Client
+internal import Protos
+internal import Foundation
+
+/// `peerbuild keys`: the cluster keys, changed while the cluster runs.
+struct KeysCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "keys", abstract: "Manage cluster keys",
+        discussion: """
+            A command returns when all live members have the change. `keys rotate` replaces all keys in one command; \
+            install, use and remove are its steps.
+            """,
+        subcommands: [List.self, Install.self, Use.self, Remove.self, Rotate.self], defaultSubcommand: List.self)
+
+    struct List: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(commandName: "list", abstract: "List the keys of a node")
+
+        @OptionGroup var node: NodeOptions
+        @Option(help: "Format the output") var format = OutputFormat.table
+
+        func run() async throws { try await KeysCommand.run(node, .list, format: format) }
+    }
+
+    struct Install: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "install", abstract: "Install a new key on all nodes, for decryption only",
+            discussion:
+                "The key is read from a file or standard input, because other users can see command lines.")
+
+        @OptionGroup var node: NodeOptions
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: "File with one key from `peerbuild keygen`, or - for standard input") var file: String
+
+        func run() async throws {
+            try await KeysCommand.run(node, .install, key: try Self.key(in: file), format: format)
+        }
+
+        /// Longest file that is read: a key and some blank lines.
+        private static let bytesMax = 4_096
+
+        static func key(in file: String) throws -> String {
+            let handle: FileHandle
+            if file == "-" {
+                handle = .standardInput
+            } else if let opened = FileHandle(forReadingAtPath: file) {
+                handle = opened
+            } else {
+                throw ValidationError("\(file) can't be read")
+            }
+            let data = try handle.read(upToCount: bytesMax) ?? Data()
+            let lines = String(decoding: data, as: UTF8.self).split(whereSeparator: \.isNewline).map {
+                $0.trimmingCharacters(in: .whitespaces)
+            }.filter { !$0.isEmpty && !$0.hasPrefix("#") }
+            guard lines.count == 1 else {
+                throw ValidationError("\(file) holds \(lines.count) keys; give one, as `peerbuild keygen` prints it")
+            }
+            return lines[0]
+        }
+    }
+
+    struct Use: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(commandName: "use", abstract: "Encrypt with an installed key")
+
+        @OptionGroup var node: NodeOptions
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: "Prefix of the key's fingerprint") var key: String
+
+        func run() async throws { try await KeysCommand.run(node, .use, key: key, format: format) }
+    }
+
+    struct Remove: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "remove",
+            abstract: "Retire a key; it is still accepted during its grace period (--key-grace)")
+
+        @OptionGroup var node: NodeOptions
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: "Prefix of the key's fingerprint") var key: String
+
+        func run() async throws { try await KeysCommand.run(node, .remove, key: key, format: format) }
+    }
+
+    struct Rotate: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "rotate",
+            abstract: "Install and use a new key on all nodes, and retire the other keys")
+
+        @OptionGroup var node: NodeOptions
+        @Option(help: "Format the output") var format = OutputFormat.table
+
+        func run() async throws { try await KeysCommand.run(node, .rotate, format: format) }
+    }
+
+    private static func run(
+        _ node: NodeOptions, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
+    ) async throws {
+        let keys = try await node.withNode { try await $0.keys(action, key) }.map(StatusReport.Key.init)
+        switch format {
+        case .json: Terminal.printResult(try keys.json())
+        case .table:
+            let rows = keys.map { [$0.fingerprint, $0.state, "\($0.generation)", $0.retiredUntil] }
+            Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "OPENS UNTIL"], rows))
+        }
+    }
+}
