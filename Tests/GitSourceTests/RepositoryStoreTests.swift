@@ -42,7 +42,7 @@ import Testing
             try await begun.value
             let other = try Self.need(showing: { shown.fulfil($0) }) { Issue.record("it was fetched twice") }
             let cancelled = Task { try await store.withRepository(for: other, scratch: scratch) { $0 } }
-            #expect(try await shown.value == "waiting for another build that fetches https://h/r")
+            #expect(try await shown.value == "waiting for another build to fetch https://h/r")
             cancelled.cancel()
             await #expect(throws: CancellationError.self) { try await cancelled.value }
             async let later = store.withRepository(for: other, scratch: scratch) { $0 }

@@ -36,7 +36,7 @@ import Testing
         (#"{"schemaVersion":1,"fsLayers":[]}"#, "schema version 1"),
         (
             #"{"schemaVersion":2,"mediaType":"\#(MediaType.ociIndex)","config":\#(part),"layers":[]}"#,
-            "its media type \(MediaType.ociIndex) does not fit its content"
+            "its media type \(MediaType.ociIndex) does not match its content"
         ),
         (#"{"schemaVersion":2,"config":\#(part),"layers":[\#(negative)]}"#, "a size of -2 bytes"),
         (#"{"schemaVersion":2,"manifests":[\#(negative)]}"#, "a size of -2 bytes"),
@@ -53,7 +53,7 @@ import Testing
             }
             let words = try #require(error?.description)
             #expect(
-                words.hasPrefix("host/image:1: \(root.digest) is no usable image: ") && words.contains(fault),
+                words.hasPrefix("host/image:1: \(root.digest) is not a valid image: ") && words.contains(fault),
                 "\(words)")
         }
     }

@@ -154,7 +154,7 @@ import Testing
             of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let blob = RegistryFixture.blob(bytes)
         let restart = await #expect(throws: BlobRestart.self) { try await repository.download(blob) { _ in } }
-        #expect(restart?.description.contains("\(mirror.host) sent a wrong answer: the blob has digest") == true)
+        #expect(restart?.description.contains("\(mirror.host) sent an invalid response: the blob has digest") == true)
         let pieces = Pieces()
         try await repository.download(blob) { await pieces.add($0) }
         #expect(await pieces.bytes == bytes)
@@ -165,7 +165,7 @@ import Testing
         try await server.stop()
         let error = await #expect(throws: RegistryError.self) { try await repository.download(blob) { _ in } }
         #expect(error?.description.contains("cannot reach \(server.host)") == true)
-        #expect(error?.description.contains("its mirror: \(mirror.host) sent a wrong answer") == true)
+        #expect(error?.description.contains("its mirror: \(mirror.host) sent an invalid response") == true)
         client.shutdown()
         try await mirror.stop()
     }

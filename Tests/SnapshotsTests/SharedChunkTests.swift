@@ -111,8 +111,7 @@ internal import Transfer
     }
 
     private func write(_ bytes: [UInt8], to path: String) throws {
-        let file = try FileDescriptor.file(path, O_WRONLY | O_TRUNC)
-        try bytes.withUnsafeBytes { raw in Result { () throws(SnapshotError) in try file.write(raw, path) } }.get()
+        try FileDescriptor.create(path, content: bytes)
     }
 
     @Test func `a record of another length is no source, and the next layer is`() async throws {

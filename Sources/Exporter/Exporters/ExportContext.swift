@@ -36,7 +36,7 @@ package struct ExportContext: Sendable {
     /// The session that receives files and directories.
     func client() throws(BuildError) -> any ClientSession {
         guard let client = session as? any ClientSession else {
-            throw BuildError("this output goes to the client, but the build has no client session")
+            throw BuildError("this output needs a client session, but the build has none")
         }
         return client
     }

@@ -24,7 +24,7 @@ package enum ExportError: Error, Sendable, CustomStringConvertible {
         case .attribute(let name, let value, let remedy): "invalid exporter attribute \(name)=\(value): \(remedy)"
         case .unsupported(let what), .result(let what): what
         case .missingBlob(let digest):
-            "blob \(digest) of a base image is neither here nor at a peer nor in the registry; build again with --pull"
+            "blob \(digest) of a base image was not found on any node or in its registry; rebuild with --pull"
         case .config(let why): "invalid image config: \(why)"
         case .compression(let why): "failed to compress a layer: \(why)"
         case .file(let path, let why): "failed to export \(path): \(why)"

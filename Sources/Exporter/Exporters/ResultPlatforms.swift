@@ -88,7 +88,7 @@ package struct ResultPlatforms: Sendable, Hashable {
             // A platform that was asked for twice has one result (`--platform linux/amd64,linux/amd64`).
             guard !entries.contains(where: { $0.id == id }) else { continue }
             guard let platform = entry.platform?.platform else {
-                throw .result("invalid platform value of \(id) for exporter: os and architecture are needed")
+                throw .result("invalid platform value of \(id) for exporter: os and architecture are required")
             }
             entries.append(Entry(id: id, platform: platform))
         }

@@ -91,7 +91,7 @@ struct GitAuthentication: Sendable {
     private static func plain(_ secret: [UInt8], _ name: String) throws(GitError) -> String {
         let text = String(decoding: secret, as: UTF8.self).trimmingCharacters(in: .whitespacesAndNewlines)
         guard !text.unicodeScalars.contains(where: { $0.value < 0x20 || $0.value == 0x7f }) else {
-            throw .attribute("secret", name, "it has several lines; give a token or one header")
+            throw .attribute("secret", name, "it has several lines; pass a token or a single header")
         }
         return text
     }

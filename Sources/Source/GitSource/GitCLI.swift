@@ -121,7 +121,7 @@ struct GitCLI: Sendable {
             let limit = end == .late ? work.limits.total : work.limits.silence
             throw GitError.stopped(
                 action: work.action, remote: work.remote.shownURL,
-                why: "git \(end == .late ? "was not ready" : "said nothing") for \(limit.components.seconds) s; "
+                why: "git \(end == .late ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
         case .tooLong:
             throw GitError.stopped(

@@ -30,16 +30,16 @@ package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
         case .checksumForm(let text): "invalid checksum \(text) for Git URL, expected hex commit hash"
         case .checksum(let wanted, let actual): "expected checksum to match \(wanted), got \(actual)"
         case .noSSHAgent(let id):
-            "no SSH key \"\(id)\" forwarded from the client; give one with --ssh \(id)"
+            "no SSH key \"\(id)\" forwarded from the client; pass one with --ssh \(id)"
         case .programMissing(let path, let package):
-            "\(path) is missing on this node, and the build reads a git repository; install the package \(package)"
+            "\(path) is required to read git repositories, but is missing on this node; install the package \(package)"
         case .failed(let action, let remote, let stderr):
             "failed to \(action) \(remote): git stderr:\n\(stderr)"
                 + (["could not read Username", "Authentication failed"].contains { stderr.contains($0) }
-                    ? "\nif the repository is private, give its token: --secret id=GIT_AUTH_TOKEN" : "")
+                    ? "\nif the repository is private, pass its token: --secret id=GIT_AUTH_TOKEN" : "")
         case .stopped(let action, let remote, let why): "failed to \(action) \(remote): \(why)"
         case .directory(let path, let remote):
-            "invalid subdir \(path): \(remote) has no directory of that name"
+            "invalid subdir \(path): \(remote) has no such directory"
         case .signature(let remote, let why): "failed to verify the signature of \(remote): \(why)"
         }
     }

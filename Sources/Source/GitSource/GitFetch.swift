@@ -50,7 +50,7 @@ struct GitFetch: Sendable {
             [
                 "/usr/bin/find", repository, "-type", "f", "(", "-name", "*.lock", "-o", "-name", "tmp_*", ")",
                 "-delete",
-            ], in: "/", .local("tidy the repository of", remote))
+            ], in: "/", .local("clean up the repository of", remote))
     }
 
     /// Brings the commit and its directories; files come when they are read, from the same remote.
@@ -64,7 +64,7 @@ struct GitFetch: Sendable {
             [
                 "init", "--quiet", "--bare", "--template=",
                 "--object-format=" + Self.objectFormat(of: object), repository,
-            ], in: "/", .local("make a repository for", remote))
+            ], in: "/", .local("create a repository for", remote))
     }
 
     private func fetch(_ options: [String], _ refs: [String]) async throws {

@@ -18,7 +18,7 @@ package struct GitRemote: Sendable, Hashable {
     package init(_ text: String) throws(GitError) {
         let isPlain = text.unicodeScalars.allSatisfy { $0.value > 0x20 && $0.value != 0x7f }
         guard isPlain, text.utf8.count <= 4096 else {
-            throw .address(String(text.prefix(80)), "it has blanks or control characters, or is too long")
+            throw .address(String(text.prefix(80)), "it contains spaces or control characters, or is too long")
         }
         if !text.contains("://"), let (user, host, path) = Self.shortForm(text) {
             guard !user.hasPrefix("-"), !host.hasPrefix("-"), !path.hasPrefix("-") else {

@@ -16,7 +16,7 @@ package struct GitSignature: Sendable, Hashable {
     init?(attributes: [String: String]) throws(GitError) {
         guard attributes.keys.contains(where: { $0.hasPrefix("git.sig.") }) else { return nil }
         keys = attributes["git.sig.pubkey"] ?? ""
-        guard !keys.isEmpty else { throw .attribute("git.sig.pubkey", "", "give the public key that may have signed") }
+        guard !keys.isEmpty else { throw .attribute("git.sig.pubkey", "", "pass the public key of the signer") }
         rejectsExpiredKeys = attributes["git.sig.rejectexpired"] == "true"
         requiresSignedTag = attributes["git.sig.requiresignedtag"] == "true"
         ignoresTag = attributes["git.sig.ignoresignedtag"] == "true"
@@ -50,7 +50,7 @@ package struct GitSignature: Sendable, Hashable {
                 signed.signature.contains("BEGIN SSH SIGNATURE")
                 ? "failed to parse ssh public key" : "failed to read armored public key"
             throw DetachedSignature.Failure(
-                description: what + ": git.sig.pubkey holds none, and the signature is of that kind")
+                description: what + ": git.sig.pubkey has no key of the signature's type")
         }
         signature.rejectsExpiredKeys = rejectsExpiredKeys
         try await signature.verify(signed.content)

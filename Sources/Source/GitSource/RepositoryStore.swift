@@ -87,7 +87,7 @@ package actor RepositoryStore {
     private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String {
         let path = "\(root)/repositories/\(name)"
         guard !need.isPresent(path) else { return path }
-        let reason = "waiting for another build that fetches \(need.remote.shownURL)"
+        let reason = "waiting for another build to fetch \(need.remote.shownURL)"
         switch try await WaitNotice.during(reason, need.progress, { _ in await lock(name) }) {
         case .cancelled: throw CancellationError()
         case .timedOut:

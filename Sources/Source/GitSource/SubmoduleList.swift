@@ -57,7 +57,7 @@ struct SubmoduleList: Sendable {
         }
         if let path = Set(commits.keys.map(String.init)).subtracting(addresses.map(\.path)).min() {
             throw .stopped(
-                action: "read the submodules of", remote: remote.shownURL, why: "their list has no address for \(path)")
+                action: "read the submodules of", remote: remote.shownURL, why: ".gitmodules has no URL for \(path)")
         }
         var places: [CommitLocation] = []
         for (path, url) in addresses {
@@ -81,7 +81,7 @@ extension GitRemote {
                 rest = rest.dropFirst(3)
                 // What follows `user@host:` is a path, too.
                 guard let end = base.lastIndex(where: { $0 == "/" || $0 == ":" }) else {
-                    throw .address(text, "it leads out of \(shownURL)")
+                    throw .address(text, "it points outside of \(shownURL)")
                 }
                 separator = String(base[end])
                 base = base[..<end]
@@ -91,13 +91,13 @@ extension GitRemote {
         }
         guard rest.count < text.count else {
             guard text.contains("://") || text.contains("@") else {
-                throw .address(text, "submodules are read from repositories of a network")
+                throw .address(text, "a submodule needs the URL of a remote repository")
             }
             return try GitRemote(text)
         }
         let remote = try GitRemote(base + separator + rest)
         guard remote.scheme == scheme, remote.host == host else {
-            throw .address(text, "it leads out of \(shownURL)")
+            throw .address(text, "it points outside of \(shownURL)")
         }
         return remote
     }

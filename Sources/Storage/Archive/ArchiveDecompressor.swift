@@ -47,7 +47,7 @@ final class ArchiveDecompressor {
         while true {
             if available.isEmpty { try refill() }
             if available.isEmpty {
-                guard isAtBoundary else { throw ArchiveError.compression("it ends too early") }
+                guard isAtBoundary else { throw ArchiveError.compression("the stream is truncated") }
                 return 0
             }
             let count: Int
@@ -90,7 +90,7 @@ final class ArchiveDecompressor {
             codec = .gzip(stream)
             isAtBoundary = false
         case .zstd:
-            guard let context = ZSTD_createDCtx() else { throw ArchiveError.compression("zstd has no memory") }
+            guard let context = ZSTD_createDCtx() else { throw ArchiveError.compression("zstd is out of memory") }
             ZSTD_DCtx_setParameter(context, ZSTD_d_windowLogMax, Self.windowLogMax)
             codec = .zstd(context)
             isAtBoundary = false

@@ -15,13 +15,13 @@ package enum ArchiveError: Error, Hashable, CustomStringConvertible {
     /// The whole message, which begins with the archive's name.
     package func text(for archive: String) -> String {
         switch self {
-        case .truncated(let offset): "\(archive) ends too early, at byte \(offset)"
+        case .truncated(let offset): "\(archive) is truncated at byte \(offset)"
         case .malformedHeader(let offset, let why): "\(archive) is malformed at byte \(offset): \(why)"
         case .entry(let name, let why): "\(archive)'s entry \"\(name)\" is refused: \(why)"
         case .compression(let why): "\(archive) cannot be decompressed: \(why)"
         case .tooLarge(let maximum): "\(archive) has more than \(maximum) bytes when decompressed"
         case .wrongDiffID(let expected, let actual):
-            "\(archive) has diff id \(actual), not \(expected) as the image's configuration says"
+            "\(archive) has diff id \(actual), not \(expected) as in the image config"
         }
     }
 }

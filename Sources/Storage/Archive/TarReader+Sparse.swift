@@ -49,7 +49,7 @@ extension TarReader {
         var wanted = 1
         while numbers.count < wanted {
             guard unread >= Int64(Self.blockBytes) else {
-                throw ArchiveError.malformedHeader(atByte: start, "its list of extents is cut off")
+                throw ArchiveError.malformedHeader(atByte: start, "its list of extents is truncated")
             }
             let block = try stream.bytes(Self.blockBytes)
             unread -= Int64(Self.blockBytes)
@@ -108,6 +108,6 @@ extension TarReader {
             end = extent.offset + extent.count
             stored += extent.count
         }
-        guard stored == entry.storedSize else { throw refuse("its extents are not as long as its data") }
+        guard stored == entry.storedSize else { throw refuse("its extents do not match the length of its data") }
     }
 }

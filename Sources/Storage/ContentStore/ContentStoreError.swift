@@ -16,10 +16,10 @@ package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
         switch self {
         case .notFound(let digest): "blob \(digest) is not in the content store"
         case .digestMismatch(let expected, let actual):
-            "the bytes received have digest \(actual), not \(expected): they were damaged or forged on the way"
+            "the bytes received have digest \(actual), not \(expected): they were corrupted or tampered with in transit"
         case .tooLarge(let digest, let size, let maximum):
-            "blob \(digest) has \(size) bytes, more than the \(maximum) that are read at once"
-        case .diskFull(let path): "no space left on the file system of \(path): free some or move --root"
+            "blob \(digest) has \(size) bytes, more than the \(maximum) that can be read into memory"
+        case .diskFull(let path): "no space left on the file system of \(path); free disk space or move --root"
         case .system(let call, let path, let code): "\(call) \(path): \(String(cString: strerror(code)))"
         }
     }

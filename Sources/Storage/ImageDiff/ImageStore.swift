@@ -88,7 +88,7 @@ package struct LayoutStore: ImageStore {
             throw StoredImageError.corrupt(digest, "it has more than the \(bytesMax) bytes allowed")
         }
         guard Digest.of(bytes) == digest else {
-            throw StoredImageError.corrupt(digest, "its content has another digest")
+            throw StoredImageError.corrupt(digest, "its content does not match its digest")
         }
         return bytes
     }

@@ -44,7 +44,7 @@ package struct StoredImage: Sendable {
         platform = configuration.platform
         layers = manifest.layers
         guard layers.count == configuration.rootfs.diffIDs.count else {
-            throw StoredImageError.corrupt(entry, "it has \(layers.count) layers, and digests of others")
+            throw StoredImageError.corrupt(entry, "it has \(layers.count) layers, but its config has a different number of diff ids")
         }
         self.store = store
         provenance = try await Self.provenance(statements, in: store)
@@ -96,12 +96,12 @@ package enum StoredImageError: Error, Hashable, CustomStringConvertible {
         switch self {
         case .noPlatform(let platform, let others):
             "it has no image for \(platform), only for \(others.joined(separator: ", ")): choose one with --platform"
-        case .corrupt(let digest, let why): "its part \(digest) is broken: \(why)"
-        case .missing(let digest): "its part \(digest) is missing"
+        case .corrupt(let digest, let why): "its blob \(digest) is corrupt: \(why)"
+        case .missing(let digest): "its blob \(digest) is missing"
         case .noProvenance:
-            "it has no provenance, which says how it was built: build it with --provenance=mode=max"
-        case .noArchive(let place, let why): "\(place) can't be read as an archive of an image: \(why)"
-        case .noImage(let place): "\(place) has no image: expected an OCI layout with one"
+            "it has no provenance attestation: build it with --provenance=mode=max"
+        case .noArchive(let place, let why): "\(place) is not a readable image archive: \(why)"
+        case .noImage(let place): "\(place) contains no image: expected an OCI layout"
         }
     }
 }

@@ -125,7 +125,7 @@ actor Authorizer {
             } catch {
                 try Task.checkCancellation()
                 guard case .clientToken = method else { throw error }
-                clientFailure = "; the client got no token either: \(error)"
+                clientFailure = "; the client could not get a token either: \(error)"
             }
         }
         guard var nodeFailure else { return nil }

@@ -60,20 +60,20 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         switch kind {
         case .notFound: "not found (\(response))"
         case .unauthorized:
-            "\(host) wants a login (\(response)); run \"docker login \(host)\" where the build is started, "
+            "\(host) requires authentication (\(response)); run \"docker login \(host)\" where the build is started, "
                 + "or check that the repository exists"
         case .denied:
-            "\(host) refuses access (\(response)); the account needs permission for this repository"
+            "\(host) denied access (\(response)); the account needs permission for this repository"
         case .unreachable:
-            "cannot reach \(host): \(detail); check the host name, the port and that the registry runs"
+            "cannot reach \(host): \(detail); check the host name, the port and that the registry is running"
         case .timedOut:
-            "\(host) does not answer: \(detail); check the registry, name a mirror of it, "
+            "\(host) timed out: \(detail); check the registry, configure a mirror, "
                 + "or raise the timeouts under [http-client]"
         case .tls:
             "no TLS connection to \(host): \(detail); for a registry without TLS set http = true, for one "
                 + "with a private certificate set ca or insecure = true under [registry.\"\(host)\"], "
                 + "and keypair if it requires a client certificate"
-        case .invalid: "\(host) sent a wrong answer: \(detail)"
+        case .invalid: "\(host) sent an invalid response: \(detail)"
         case .refused: "\(host) failed (\(response))"
         }
     }

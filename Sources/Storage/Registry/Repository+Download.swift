@@ -143,7 +143,7 @@ extension Repository {
         guard !suspect.isLast else { return error }
         corruptBlobs.withLock { $0[suspect.url] = error }
         logger.warning(
-            "a mirror sent wrong bytes for a blob; reading it from elsewhere",
+            "a mirror sent a corrupt blob; trying the next source",
             metadata: ["mirror": "\(suspect.host)", "error": "\(error)"])
         return BlobRestart(cause: error)
     }

@@ -27,7 +27,7 @@ struct TokenServer {
         guard target.endpoint.maySendCredentials(to: request.realm) else {
             throw RegistryError(
                 .invalid, subject: target.subject, host: target.endpoint.host,
-                detail: "its token server \(request.realm) has no TLS, so the login is not sent there")
+                detail: "its token server \(request.realm) has no TLS, so credentials are not sent to it")
         }
         let (first, second) = login.username.isEmpty ? (post(login), get(login)) : (get(login), post(login))
         do {
@@ -49,7 +49,7 @@ struct TokenServer {
         guard let decoded = try? JSONDecoder().decode(Response.self, from: Data(body)),
             let text = [decoded.access_token, decoded.token].compactMap(\.self).first(where: { !$0.isEmpty })
         else {
-            throw RegistryError(.invalid, subject: subject, host: host, detail: "no token in the token server's answer")
+            throw RegistryError(.invalid, subject: subject, host: host, detail: "the token server's response contains no token")
         }
         return RegistryToken(text: text, lifetimeSeconds: decoded.expires_in ?? 0)
     }

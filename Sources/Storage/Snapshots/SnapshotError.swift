@@ -19,10 +19,10 @@ package enum SnapshotError: Error, CustomStringConvertible {
     package var description: String {
         switch self {
         case .unknownLayer(let id): "layer \(id) is not on this node"
-        case .layerInUse(let id): "layer \(id) is in use by a running step or a transfer; release that first"
+        case .layerInUse(let id): "layer \(id) is in use by a running step or a transfer; try again when that has finished"
         case .tooManyLayers(let count):
-            "a snapshot of \(count) layers: overlayfs takes \(SnapshotStore.layersMax) at most"
-        case .diskFull(let path): "no space left on the file system of \(path): free some or move --root"
+            "a snapshot of \(count) layers: overlayfs supports at most \(SnapshotStore.layersMax)"
+        case .diskFull(let path): "no space left on the file system of \(path); free disk space or move --root"
         case .system(let call, let path, let code):
             "\(call) \(path): \(SystemError(call, code: code).rootlessObstacle ?? String(cString: strerror(code)))"
         case .corruptLayer(let id, let why): "layer \(id) on disk is damaged: \(why)"

@@ -36,7 +36,7 @@ package struct InTotoStatement: Sendable {
     package static func predicate(_ text: [UInt8], path: String) throws(ExportError) -> [UInt8] {
         guard !text.isEmpty else { return Array("null".utf8) }
         guard let compact = RawJSONObject.compact(text) else {
-            throw .result("cannot read in-toto attestation: \(path) is no JSON")
+            throw .result("cannot read in-toto attestation: \(path) is not valid JSON")
         }
         return compact
     }

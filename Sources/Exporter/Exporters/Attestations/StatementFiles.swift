@@ -52,7 +52,7 @@ final class StatementFiles: Sendable {
             }
             guard !name.isEmpty, name != ".", name != "..", !name.contains("/"), !name.utf8.contains(0),
                 name.utf8.count <= Int(NAME_MAX)
-            else { throw .result("\"\(name)\" is no file name for an attestation; change attestation-prefix") }
+            else { throw .result("\"\(name)\" is not a valid file name for an attestation; change attestation-prefix") }
             guard !names.contains(name) else { throw .result("duplicate attestation path name \(name)") }
             names.append(name)
         }

@@ -109,7 +109,7 @@ struct DirectoryArchiver: Sendable {
             let piece = [UInt8](unsafeUninitializedCapacity: wanted) { buffer, count in
                 count = (try? file.read(into: UnsafeMutableRawBufferPointer(buffer), at: offset, name: "")) ?? 0
             }
-            guard !piece.isEmpty else { throw ExportError.file(Self.text(path), "it ended early") }
+            guard !piece.isEmpty else { throw ExportError.file(Self.text(path), "the file is shorter than its size") }
             offset += Int64(piece.count)
             try await sink.write(piece)
         }

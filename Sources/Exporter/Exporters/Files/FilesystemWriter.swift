@@ -181,7 +181,7 @@ private final class StagingDirectory: Sendable {
 
     private func mount(_ source: String, at target: String, type: String?, _ flags: Int, options: String?) throws {
         guard Glibc.mount(source, target, type, UInt(flags), options) == 0 else {
-            throw ExportError.file(target, "it cannot be mounted for sending: \(String(cString: strerror(errno)))")
+            throw ExportError.file(target, "cannot mount it for the export: \(String(cString: strerror(errno)))")
         }
         mounted.withLock { $0.append(target) }
     }

@@ -32,7 +32,7 @@ struct ConfigPatch: Sendable {
     func apply(to config: [UInt8]?) throws(ExportError) -> (bytes: [UInt8], created: String?) {
         if config == Array("null".utf8) { throw .result("invalid null image config for export") }
         guard var object = RawJSONObject(config ?? emptyConfig) else {
-            throw .config("the frontend's containerimage.config is no JSON object")
+            throw .config("the frontend's containerimage.config is not a JSON object")
         }
         for key in ["os", "architecture"] where (Self.string(object.members[key]) ?? "").isEmpty {
             throw .result("invalid image config for export: missing \(key)")

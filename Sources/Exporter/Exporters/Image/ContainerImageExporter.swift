@@ -38,7 +38,7 @@ extension ImageWriter {
         if try input.flag("push", default: false) {
             guard !image.names.isEmpty else {
                 throw ExportError.unsupported(
-                    "there is no name to push to; add name=REGISTRY/REPOSITORY:TAG to the output")
+                    "cannot push an image without a name; add name=REGISTRY/REPOSITORY:TAG to the output")
             }
             let isInsecure = try input.flag("registry.insecure", default: false)
             let byDigest = try input.flag("push-by-digest", default: false)

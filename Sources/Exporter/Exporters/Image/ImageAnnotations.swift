@@ -66,7 +66,7 @@ struct ImageAnnotations: Sendable {
         var platform: String?
         if let open = head.firstIndex(of: "["), head.last == "]" {
             let text = String(head[head.index(after: open)...].dropLast())
-            guard let parsed = Platform(text) else { throw .attribute(name, value, "\"\(text)\" is no platform") }
+            guard let parsed = Platform(text) else { throw .attribute(name, value, "\"\(text)\" is not a valid platform") }
             platform = parsed.description
             head = head[..<open]
         }
@@ -74,7 +74,7 @@ struct ImageAnnotations: Sendable {
         guard head.isEmpty || head.first == "-", let place = Place(rawValue: kind) else {
             guard head.first == "-" else { return }
             throw .attribute(
-                name, value, "annotations go to manifest, index, manifest-descriptor or index-descriptor")
+                name, value, "the annotation type must be manifest, index, manifest-descriptor or index-descriptor")
         }
         entries.append(Entry(place: place, platform: platform, key: key, value: value))
     }

@@ -74,17 +74,17 @@ enum DeflateSection {
     /// The section of `plain`; `level` is 0 to 9, as for gzip.
     static func make(_ plain: [UInt8], level: Int, isLast: Bool) throws(ExportError) -> [UInt8] {
         guard let compressor = libdeflate_alloc_compressor(CInt(level)) else {
-            throw .compression("no memory for libdeflate")
+            throw .compression("libdeflate is out of memory")
         }
         defer { libdeflate_free_compressor(compressor) }
         let room = libdeflate_deflate_compress_bound(compressor, plain.count)
         var section = [UInt8](unsafeUninitializedCapacity: room + emptyBlock.count + 1) { buffer, count in
             count = libdeflate_deflate_compress(compressor, plain, plain.count, buffer.baseAddress, room)
         }
-        guard !section.isEmpty else { throw .compression("libdeflate needs more than its own bound") }
+        guard !section.isEmpty else { throw .compression("the output of libdeflate exceeds its stated bound") }
         guard !isLast else { return section }
         guard let block = section.withUnsafeMutableBytes({ lastBlock(of: $0, plainBytes: plain.count) }) else {
-            throw .compression("zlib cannot read what libdeflate has made")
+            throw .compression("zlib cannot decode the output of libdeflate")
         }
         section[block.lowerBound / 8] &= ~(1 << UInt8(block.lowerBound % 8))
         let unused = section.count * 8 - block.upperBound

@@ -44,9 +44,9 @@ struct StreamCompressor: ~Copyable {
         switch compression.algorithm {
         case .uncompressed: return .none
         case .gzip: return .gzip(GzipWriter(level: compression.level))
-        case .estargz: throw .compression("estargz needs the members of the archive, not only its bytes")
+        case .estargz: throw .compression("estargz cannot compress a plain byte stream; it needs the tar entries")
         case .zstd:
-            guard let context = ZSTD_createCCtx() else { throw .compression("no memory for zstd") }
+            guard let context = ZSTD_createCCtx() else { throw .compression("zstd is out of memory") }
             ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, CInt(compression.level))
             return .zstd(context)
         }

@@ -116,7 +116,7 @@ struct Export: Sendable {
                 if let response = try await export(request, of: trees, by: holders, progress) { return response }
             } catch let error as BuildError where isPush {
                 // This node may be the only one that reaches the registry.
-                node.logger.info("a holder could not push an image; this node tries", metadata: ["error": "\(error)"])
+                node.logger.info("a holder could not push an image; retrying on this node", metadata: ["error": "\(error)"])
             }
         }
         let held = LayerPins(node.snapshots)
@@ -148,7 +148,7 @@ struct Export: Sendable {
             } catch {
                 try Task.checkCancellation()
                 node.logger.warning(
-                    "a holder did not finish an export",
+                    "export at a holder failed",
                     metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
                 // The holder may have found damage, and revoked the result that the next one would export.
                 if error is VertexFailure { try await build.checkCurrent(trees) }
@@ -211,7 +211,7 @@ struct Export: Sendable {
 
     private func session() throws -> any ClientSession {
         guard let session = build.request.session else {
-            throw BuildError("this output goes to the client, but the build has no client session")
+            throw BuildError("this output needs a client session, but the build has none")
         }
         return session
     }
@@ -225,7 +225,7 @@ struct Export: Sendable {
         build.progress.warn(
             "reading the compatibility-version",
             "files of git repositories have mode 0644, not 0666 as with compatibility-version \(version.rawValue); "
-                + "where the digest of the image counts, set their modes with COPY --chmod")
+                + "if the image digest matters, set their modes with COPY --chmod")
     }
 
     /// The exporter with the release's defaults.

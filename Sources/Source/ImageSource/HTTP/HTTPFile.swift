@@ -61,7 +61,7 @@ package struct HTTPAttributes: Sendable, Hashable {
             } else {
                 UInt32(digits)
             }
-        guard let number else { throw .attribute(name, text, "use a number of 0 or more, octal ones with a 0 before") }
+        guard let number else { throw .attribute(name, text, "use a non-negative number, with a leading 0 for octal") }
         return number
     }
 }

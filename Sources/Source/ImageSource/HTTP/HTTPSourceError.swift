@@ -19,14 +19,14 @@ package enum HTTPSourceError: Error, Sendable, CustomStringConvertible {
         case .status(let url, let code, let phrase):
             // Clients look for the first words.
             "invalid response status \(code)\(phrase.isEmpty ? "" : " (" + phrase + ")") for \(url)"
-                + (code == 401 || code == 403 ? "; give a secret HTTP_AUTH_HEADER_HOST for this host" : "")
+                + (code == 401 || code == 403 ? "; pass credentials for this host in the secret HTTP_AUTH_HEADER_HOST" : "")
         case .unreachable(let url, let why):
             "failed to load \(url): \(why); check the address and the network of the node"
         case .checksum(let url, let wanted, let actual):
             "digest mismatch for \(url): \(actual) (expected: \(wanted))"
         case .signature(let url, let why): "failed to verify pgp signature of \(url): \(why)"
         case .secretMissing(let url, let id):
-            "failed to retrieve HTTP auth secret \(id) for \(url): the client has none of that name; give it with "
+            "failed to retrieve HTTP auth secret \(id) for \(url): the client has no such secret; pass it with "
                 + "--secret id=\(id)"
         case .clientMissing: "the context is an upload, but the build has no client session"
         case .attribute(let name, let value, let remedy): "invalid source attribute \(name)=\(value): \(remedy)"

@@ -19,9 +19,9 @@ package enum ImageError: Error, Sendable, CustomStringConvertible {
         switch self {
         case .unresolved(let image, let why):
             "failed to resolve source metadata for \(image): \(why)"
-        case .malformed(let image, let digest, let why): "\(image): \(digest) is no usable image: \(why)"
+        case .malformed(let image, let digest, let why): "\(image): \(digest) is not a valid image: \(why)"
         case .noPlatform(let image, let platform, let offered):
-            "\(image): no match for platform \(platform) in manifest: not found; the image is made for "
+            "\(image): no match for platform \(platform) in manifest: not found; the image supports "
                 + (offered.isEmpty ? "no platform" : offered.map(\.description).joined(separator: ", "))
         case .checksum(let image, let wanted, let actual):
             "image digest \(actual) for \(image) does not match expected checksum \(wanted)"

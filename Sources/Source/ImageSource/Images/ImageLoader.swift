@@ -64,7 +64,7 @@ package struct ImageLoader: Sendable {
             bytes = try await document(descriptor, from: provider)
             guard try !Self.isIndex(bytes, descriptor, provider) else {
                 throw ImageError.malformed(
-                    provider.name, descriptor.digest, "an index that is nested too deeply, or is listed as a manifest")
+                    provider.name, descriptor.digest, "an index is nested too deeply, or is listed as a manifest")
             }
         }
         let manifest = try Self.decode(ImageManifest.self, bytes, descriptor, provider)
@@ -80,7 +80,7 @@ package struct ImageLoader: Sendable {
         _ bytes: [UInt8], _ descriptor: Descriptor, _ provider: any BlobProvider
     ) throws -> ImageIndex {
         guard try isIndex(bytes, descriptor, provider) else {
-            throw ImageError.malformed(provider.name, descriptor.digest, "a manifest that is listed as an index")
+            throw ImageError.malformed(provider.name, descriptor.digest, "a manifest is listed as an index")
         }
         let index = try decode(ImageIndex.self, bytes, descriptor, provider)
         try checkSizes(index.manifests, in: descriptor, provider)
@@ -107,11 +107,11 @@ package struct ImageLoader: Sendable {
         let hasParts = kind.layers != nil || kind.config != nil
         let problem: String? =
             if let version = kind.schemaVersion, version != 2 {
-                "schema version \(version), which no tool writes any more; push the image again"
+                "schema version \(version), which is not supported; push the image again with a current tool"
             } else if isIndex == hasParts {
                 isIndex ? "both an index and a manifest" : "neither an index nor a manifest"
             } else if let type = kind.mediaType, isManifest(type), Self.isIndex(type) != isIndex {
-                "its media type \(type) does not fit its content"
+                "its media type \(type) does not match its content"
             } else {
                 nil
             }
@@ -227,7 +227,7 @@ package struct ImageLoader: Sendable {
     private static func check(_ layers: [Descriptor], _ provider: any BlobProvider) throws {
         for blob in layers where LayerCompression.algorithm(ofMediaType: blob.mediaType) == nil {
             throw ImageError.malformed(
-                provider.name, blob.digest, "a layer of type \(blob.mediaType); only tar layers of images can be used")
+                provider.name, blob.digest, "a layer of type \(blob.mediaType); only tar layers are supported")
         }
     }
 

@@ -171,11 +171,11 @@ extension ChunkedContent {
 /// Something of a layer on disk that is not as its manifest says.
 package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     package enum Kind: String, Sendable {
-        case manifest = "its manifest cannot be used"
+        case manifest = "its manifest is missing or corrupt"
         case missing = "it is missing"
         case unexpected = "it does not belong to the layer"
         /// Also bytes where the file should have a hole: only chunks are checked when a pull goes on.
-        case hole = "it has other bytes than zeros in a hole"
+        case hole = "it has nonzero bytes in a hole"
         case content = "its content differs"
         case type = "its type or its hard links differ"
         case metadata = "its owner, mode, time, target, device number or attributes differ"

@@ -39,7 +39,7 @@ struct TreeCopy: Sendable {
         try builder.makeDirectories()
         let count = manifest.entries.count
         try ParallelWork.forEach((count + Self.batch - 1) / Self.batch) { turn throws(SnapshotError) in
-            guard !isStopped() else { throw .unsupported(path: path, "the work was stopped") }
+            guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
             try makeFiles(manifest.entries[(turn * Self.batch)..<min(count, (turn + 1) * Self.batch)], in: path)
         }
         // Files have their metadata already.
@@ -68,7 +68,7 @@ struct TreeCopy: Sendable {
             let to = try builder.makeFile(entry)
             try FileContent.copy(from: from, to: to, size: size, entry.path)
             if let verifiedLayer, try FileContent.chunked(to, size: size, entry.path) != content {
-                throw .corruptLayer(verifiedLayer, "\(entry.displayPath) has other bytes")
+                throw .corruptLayer(verifiedLayer, "\(entry.displayPath) does not match its digest")
             }
             try LayerMaterializer.setMetadata(of: entry, on: to, isNew: true)
         }

@@ -58,7 +58,7 @@ package final class PartialPulls: Sendable {
     /// Ends the caller's turn and wakes those that wait for it.
     func end(_ layer: Digest) {
         let waiting = state.withLock { $0.pulls.removeValue(forKey: layer) }
-        guard let waiting else { preconditionFailure("a pull of layer \(layer) ended that had not begun") }
+        guard let waiting else { preconditionFailure("a pull of layer \(layer) ended without having started") }
         for continuation in waiting.values { continuation.resume(returning: true) }
     }
 

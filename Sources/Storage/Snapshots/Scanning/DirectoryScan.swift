@@ -56,9 +56,9 @@ package struct DirectoryScan: Sendable {
         return { entry in
             entriesLeft -= 1
             if case .file(let size, _) = entry.kind { bytesLeft -= size }
-            if bytesLeft < 0 { return "with it the directory has more than \(bytesMax) bytes" }
-            if entriesLeft <= 0 { return "with it the directory has more than \(entriesMax) names" }
-            return isStopped() ? "the work was stopped" : nil
+            if bytesLeft < 0 { return "the directory exceeds the limit of \(bytesMax) bytes" }
+            if entriesLeft <= 0 { return "the directory exceeds the limit of \(entriesMax) entries" }
+            return isStopped() ? "the operation was cancelled" : nil
         }
     }
 }

@@ -198,7 +198,7 @@ struct TreeScanner {
         case S_IFCHR: kind = .characterDevice(major: device.major, minor: device.minor)
         case S_IFBLK: kind = .blockDevice(major: device.major, minor: device.minor)
         case S_IFIFO: kind = .fifo
-        default: throw .unsupported(path: display(path), "it is of a type that no layer can hold")
+        default: throw .unsupported(path: display(path), "a layer cannot store this file type")
         }
         return LayerEntry(
             path: path, mode: type == S_IFLNK ? 0o777 : UInt16(status.st_mode & 0o7777), uid: status.st_uid,
@@ -272,7 +272,7 @@ struct TreeScanner {
                 kept.append(attribute)
                 continue
             }
-            guard form != .exact else { throw .unsupported(path: display(path), "it has an attribute of overlayfs") }
+            guard form != .exact else { throw .unsupported(path: display(path), "it has an overlayfs attribute") }
             guard form == .overlayUpper else { continue }
             if attribute.name == LayerAttributes.opaqueName, attribute.value == [UInt8(ascii: "y")] {
                 isOpaque = true

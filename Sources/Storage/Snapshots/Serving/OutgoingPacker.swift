@@ -34,14 +34,14 @@ final class OutgoingPacker: Sendable {
         case .askOutline(let request, let ranges): [try outline(request, ranges)]
         case .wantPieces(let request, let ranges, let wanted): [try pieces(request, ranges, wanted)]
         case .wantPatch(let request, let ranges, let base): [try patch(request, ranges, base)]
-        default: throw TransferError.unexpectedMessage("a message that only holders send")
+        default: throw TransferError.unexpectedMessage("a message that only a holder may send")
         }
     }
 
     /// The manifest as it is on disk: the puller decodes it while this side does.
     func manifestMessages() throws -> [OutgoingPack] {
         guard let encoded = try store.directory(of: id).encodedManifest(of: id) else {
-            throw SnapshotError.corruptLayer(id, "its manifest cannot be used")
+            throw SnapshotError.corruptLayer(id, "its manifest is missing or corrupt")
         }
         let head = TransferMessage.manifest(total: Int64(encoded.count)).encoded()
         var messages = [OutgoingPack(messages: [head], bytes: 0, contentBytes: 0)]

@@ -25,7 +25,7 @@ extension SnapshotStore {
         if LayerDirectory.isSyncedSingly(manifest) {
             try directory.syncSingly(manifest, disk)
         } else {
-            guard let writes else { preconditionFailure("layer \(manifest.id) is large and came without its writes") }
+            guard let writes else { preconditionFailure("layer \(manifest.id) is large and needs its pending writes") }
             try writes.sync(directory.path, disk)
         }
         try publish(directory, as: manifest)
