@@ -127,12 +127,7 @@ extension LayerManifest {
 
     /// Index of `path` in sorted `entries`.
     static func find(_ path: [UInt8], in entries: ArraySlice<LayerEntry>) -> Int? {
-        var low = entries.startIndex
-        var high = entries.endIndex
-        while low < high {
-            let middle = (low + high) / 2
-            if entries[middle].path.lexicographicallyPrecedes(path) { low = middle + 1 } else { high = middle }
-        }
+        let low = lowerBound(of: path, in: entries)
         return low < entries.endIndex && entries[low].path == path ? low : nil
     }
 }

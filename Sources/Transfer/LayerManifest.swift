@@ -59,9 +59,11 @@ package struct LayerManifest: Sendable {
     }
 
     /// Index of the first entry whose path is not before `path`.
-    package func lowerBound(of path: [UInt8]) -> Int {
-        var low = 0
-        var high = entries.count
+    package func lowerBound(of path: [UInt8]) -> Int { Self.lowerBound(of: path, in: entries[...]) }
+
+    static func lowerBound(of path: [UInt8], in entries: ArraySlice<LayerEntry>) -> Int {
+        var low = entries.startIndex
+        var high = entries.endIndex
         while low < high {
             let middle = (low + high) / 2
             if entries[middle].path.lexicographicallyPrecedes(path) { low = middle + 1 } else { high = middle }

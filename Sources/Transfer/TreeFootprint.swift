@@ -27,7 +27,7 @@ package struct TreeFootprint: Sendable {
     package func includes(_ entry: LayerEntry) -> Bool {
         if includes(path: entry.path) { return true }
         // What a layer deletes from a directory that is listed must not show.
-        return entry.isWhiteout && ways.contains([UInt8](Self.parent(of: entry.path)))
+        return entry.isWhiteout && ways.contains(LayerEntry.parent(of: entry.path))
     }
 
     private func includes(path: [UInt8]) -> Bool {
@@ -37,10 +37,6 @@ package struct TreeFootprint: Sendable {
             if subtrees.contains([UInt8](path[..<index])) { return true }
         }
         return false
-    }
-
-    private static func parent(of path: [UInt8]) -> ArraySlice<UInt8> {
-        path.lastIndex(of: UInt8(ascii: "/")).map { path[..<$0] } ?? []
     }
 
     // MARK: Making one

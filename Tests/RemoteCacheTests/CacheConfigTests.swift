@@ -25,7 +25,7 @@ import Testing
             "layers":[{"createdAt":"1970-01-01T00:00:01.5Z","layer":0}]},{"chains":[{"createdAt":"0001-01-01T00:00:00Z",\
             "layers":[0,1]}],"digest":"\(Self.other)","inputs":[[{"link":0},{"link":0,"selector":"s"}]]}]}
             """
-        #expect(String(decoding: try config.json, as: UTF8.self) == text)
+        #expect(String(decoding: config.json, as: UTF8.self) == text)
         #expect(try read(text) == config)
     }
 

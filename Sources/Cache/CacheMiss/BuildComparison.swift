@@ -59,21 +59,15 @@ package struct BuildComparison: Sendable {
 
 /// Goes up from a step through all inputs that differ, to the first changes.
 private struct Walk {
-    private typealias Pair = (new: Int, old: Int)
+    typealias Pair = (new: Int, old: Int)
 
     let new: BuildComparison.Build
     let old: BuildComparison.Build
     let counterparts: [Int?]
-    private var found: [(step: Int, reason: Reason)] = []
-    private var open: [Pair] = []
+    var found: [(step: Int, reason: Reason)] = []
+    var open: [Pair] = []
     /// Inputs that were made differently, of which nobody knows whether the step reads other files there.
-    private var doubtful: [Pair] = []
-
-    init(new: BuildComparison.Build, old: BuildComparison.Build, counterparts: [Int?]) {
-        self.new = new
-        self.old = old
-        self.counterparts = counterparts
-    }
+    var doubtful: [Pair] = []
 
     mutating func reasons(of index: Int, against other: Int) -> [Reason] {
         open = [(index, other)]

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 
 /// Signs requests to S3 (AWS Signature Version 4, "Authenticating Requests: Using the Authorization Header").
@@ -51,19 +52,5 @@ struct AWSSignature: Sendable {
     }
 
     /// A key of an object as a path: everything escaped but unreserved characters and `/`.
-    static func escaped(_ key: String) -> String {
-        var path = ""
-        for byte in key.utf8 {
-            switch byte {
-            case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "A")...UInt8(ascii: "Z"),
-                UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "-"), UInt8(ascii: "."), UInt8(ascii: "_"),
-                UInt8(ascii: "~"), UInt8(ascii: "/"):
-                path.unicodeScalars.append(Unicode.Scalar(byte))
-            default:
-                let hex = String(byte, radix: 16, uppercase: true)
-                path += "%" + (hex.count == 1 ? "0" : "") + hex
-            }
-        }
-        return path
-    }
+    static func escaped(_ key: String) -> String { PercentEncoding.encode(key, keeping: "/") }
 }

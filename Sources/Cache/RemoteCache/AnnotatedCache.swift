@@ -34,6 +34,6 @@ enum AnnotatedCache {
             config.layers[index].annotations = CacheConfig.Annotations(
                 mediaType: blob.mediaType, diffID: diffID, size: blob.size, created: blob.created)
         }
-        return try config.json
+        return config.json
     }
 }

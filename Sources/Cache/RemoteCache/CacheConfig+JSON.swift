@@ -18,15 +18,34 @@ extension CacheConfig {
     }
 
     /// The config as BuildKit reads it; equal configs have equal bytes.
-    package var json: [UInt8] { get throws { try Self.encoded(self) } }
+    package var json: [UInt8] { JSONValue(omittingEmpty: ["layers": layers.map(Self.json), "records": records.map(Self.json)]).compact }
 
     /// Only the records, for an image's inline cache.
-    package var inlineRecords: [UInt8] { get throws { try Self.encoded(records) } }
+    package var inlineRecords: [UInt8] { records.map(Self.json).json.compact }
 
-    private static func encoded(_ value: some Encodable) throws -> [UInt8] {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        return [UInt8](try encoder.encode(value))
+    // Members are sorted by name. Go omits zero values, including the parent 0, so that -1 stands for no parent.
+
+    private static func json(_ layer: Layer) -> JSONValue {
+        let annotations = layer.annotations.map {
+            JSONValue(omittingEmpty: [
+                "createdAt": CacheTime.text($0.created), "diffID": $0.diffID.description, "mediaType": $0.mediaType,
+                "size": $0.size,
+            ])
+        }
+        return JSONValue(omittingEmpty: [
+            "annotations": annotations, "blob": layer.blob.description, "parent": layer.parent ?? -1,
+        ])
+    }
+
+    private static func json(_ record: Record) -> JSONValue {
+        let chains = record.chains.map { JSONValue(["createdAt": CacheTime.text($0.created), "layers": $0.layers]) }
+        let results = record.results.map { JSONValue(["createdAt": CacheTime.text($0.created), "layer": $0.layer]) }
+        let inputs = record.inputs.map { keys in
+            keys.map { JSONValue(["link": $0.link, "selector": $0.selector.isEmpty ? nil : $0.selector]) }
+        }
+        return JSONValue(omittingEmpty: [
+            "chains": chains, "digest": record.digest.description, "inputs": inputs, "layers": results,
+        ])
     }
 
     private static func decoded<Value: Decodable>(_ json: [UInt8]) throws(CacheConfigError) -> Value {
@@ -58,9 +77,7 @@ enum CacheTime {
     }
 }
 
-// Go leaves out what is empty or zero: also the parent 0, so that none has to be written as -1.
-
-extension CacheConfig: Codable {
+extension CacheConfig: Decodable {
     private enum CodingKeys: String, CodingKey { case layers, records }
 
     package init(from decoder: any Decoder) throws {
@@ -68,15 +85,9 @@ extension CacheConfig: Codable {
         layers = try values.decodeIfPresent([Layer].self, forKey: .layers) ?? []
         records = try values.decodeIfPresent([Record].self, forKey: .records) ?? []
     }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        if !layers.isEmpty { try values.encode(layers, forKey: .layers) }
-        if !records.isEmpty { try values.encode(records, forKey: .records) }
-    }
 }
 
-extension CacheConfig.Layer: Codable {
+extension CacheConfig.Layer: Decodable {
     private enum CodingKeys: String, CodingKey { case blob, parent, annotations }
 
     package init(from decoder: any Decoder) throws {
@@ -86,16 +97,9 @@ extension CacheConfig.Layer: Codable {
         parent = index == -1 ? nil : index
         annotations = try values.decodeIfPresent(CacheConfig.Annotations.self, forKey: .annotations)
     }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        try values.encode(blob, forKey: .blob)
-        if parent != 0 { try values.encode(parent ?? -1, forKey: .parent) }
-        try values.encodeIfPresent(annotations, forKey: .annotations)
-    }
 }
 
-extension CacheConfig.Annotations: Codable {
+extension CacheConfig.Annotations: Decodable {
     private enum CodingKeys: String, CodingKey { case mediaType, diffID, size, createdAt }
 
     package init(from decoder: any Decoder) throws {
@@ -105,17 +109,9 @@ extension CacheConfig.Annotations: Codable {
         size = try values.decodeIfPresent(Int64.self, forKey: .size) ?? 0
         created = CacheTime.nanoseconds(try values.decodeIfPresent(String.self, forKey: .createdAt))
     }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        if !mediaType.isEmpty { try values.encode(mediaType, forKey: .mediaType) }
-        try values.encode(diffID, forKey: .diffID)
-        if size != 0 { try values.encode(size, forKey: .size) }
-        try values.encode(CacheTime.text(created), forKey: .createdAt)
-    }
 }
 
-extension CacheConfig.Record: Codable {
+extension CacheConfig.Record: Decodable {
     private enum CodingKeys: String, CodingKey { case layers, chains, digest, inputs }
 
     package init(from decoder: any Decoder) throws {
@@ -125,17 +121,9 @@ extension CacheConfig.Record: Codable {
         chains = try values.decodeIfPresent([CacheConfig.Chain].self, forKey: .chains) ?? []
         inputs = (try values.decodeIfPresent([[CacheConfig.Input]?].self, forKey: .inputs) ?? []).map { $0 ?? [] }
     }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        if !results.isEmpty { try values.encode(results, forKey: .layers) }
-        if !chains.isEmpty { try values.encode(chains, forKey: .chains) }
-        try values.encode(digest, forKey: .digest)
-        if !inputs.isEmpty { try values.encode(inputs, forKey: .inputs) }
-    }
 }
 
-extension CacheConfig.Input: Codable {
+extension CacheConfig.Input: Decodable {
     private enum CodingKeys: String, CodingKey { case selector, link }
 
     package init(from decoder: any Decoder) throws {
@@ -143,15 +131,9 @@ extension CacheConfig.Input: Codable {
         selector = try values.decodeIfPresent(String.self, forKey: .selector) ?? ""
         link = try values.decodeIfPresent(Int.self, forKey: .link) ?? 0
     }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        if !selector.isEmpty { try values.encode(selector, forKey: .selector) }
-        try values.encode(link, forKey: .link)
-    }
 }
 
-extension CacheConfig.Result: Codable {
+extension CacheConfig.Result: Decodable {
     private enum CodingKeys: String, CodingKey { case layer, createdAt }
 
     package init(from decoder: any Decoder) throws {
@@ -159,26 +141,14 @@ extension CacheConfig.Result: Codable {
         layer = try values.decodeIfPresent(Int.self, forKey: .layer) ?? 0
         created = CacheTime.nanoseconds(try values.decodeIfPresent(String.self, forKey: .createdAt))
     }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        try values.encode(layer, forKey: .layer)
-        try values.encode(CacheTime.text(created), forKey: .createdAt)
-    }
 }
 
-extension CacheConfig.Chain: Codable {
+extension CacheConfig.Chain: Decodable {
     private enum CodingKeys: String, CodingKey { case layers, createdAt }
 
     package init(from decoder: any Decoder) throws {
         let values = try decoder.container(keyedBy: CodingKeys.self)
         layers = try values.decodeIfPresent([Int].self, forKey: .layers) ?? []
         created = CacheTime.nanoseconds(try values.decodeIfPresent(String.self, forKey: .createdAt))
-    }
-
-    package func encode(to encoder: any Encoder) throws {
-        var values = encoder.container(keyedBy: CodingKeys.self)
-        try values.encode(layers, forKey: .layers)
-        try values.encode(CacheTime.text(created), forKey: .createdAt)
     }
 }

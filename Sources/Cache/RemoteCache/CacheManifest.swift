@@ -59,7 +59,7 @@ struct CacheManifest {
             }
             return entry(blob, oci: layout.usesOCITypes)
         }
-        let written = Written(try config.json, mediaType: CacheConfig.mediaType)
+        let written = Written(config.json, mediaType: CacheConfig.mediaType)
         if layout.isImageManifest {
             let manifest = ImageManifest(config: written.descriptor, layers: layers)
             return (written, Written(try text(manifest), mediaType: MediaType.ociManifest))

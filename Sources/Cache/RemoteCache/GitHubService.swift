@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import HTTP
 internal import OCI
 internal import Registry
@@ -101,21 +102,20 @@ struct GitHubService: Sendable {
         guard source.size > partBytes else {
             return try await put(url, HTTPBody(size: source.size) { try source.read($0, $1) }, isBlob: true)
         }
+        let query = url + (url.contains("?") ? "&" : "?")
         var list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>"
         for start in stride(from: 0, to: source.size, by: Int(partBytes)) {
             // All ids of a blob have the same length.
             let number = String(start / partBytes + 1_000_000)
             let id = Data(number.utf8).base64EncodedString()
             let size = min(partBytes, source.size - start)
-            let escaped = id.replacing("=", with: "%3D").replacing("+", with: "%2B").replacing("/", with: "%2F")
             try await put(
-                url + (url.contains("?") ? "&" : "?") + "comp=block&blockid=\(escaped)",
+                query + "comp=block&blockid=\(PercentEncoding.encode(id))",
                 HTTPBody(size: size) { try source.read(start + $0, Int(min(Int64($1), size - $0))) }, isBlob: false)
             list += "<Latest>\(id)</Latest>"
         }
         list += "</BlockList>"
-        try await put(
-            url + (url.contains("?") ? "&" : "?") + "comp=blocklist", HTTPBody(Array(list.utf8)), isBlob: false)
+        try await put(query + "comp=blocklist", HTTPBody(Array(list.utf8)), isBlob: false)
     }
 
     private func put(_ url: String, _ body: HTTPBody, isBlob: Bool) async throws {

@@ -19,24 +19,19 @@ package struct SourceRecord: Sendable, Hashable {
     }
 
     /// One blob of an image, as a file.
-    package struct Blob: Sendable, Hashable {
-        package var reference: Reference
-        package var isLocal: Bool
-
-        package init(reference: Reference, isLocal: Bool) {
-            self.reference = reference
-            self.isLocal = isLocal
-        }
+    struct Blob: Sendable, Hashable {
+        var reference: Reference
+        var isLocal: Bool
     }
 
     /// A file with a part of a repository, which was read in place of the repository.
-    package struct Bundle: Sendable, Hashable {
-        package var reference: Reference
-        package var isLocal: Bool
+    struct Bundle: Sendable, Hashable {
+        var reference: Reference
+        var isLocal: Bool
         /// Address of the repository with `#REF`.
-        package var address: String
+        var address: String
 
-        package init(reference: Reference, isLocal: Bool, address: String) {
+        init(reference: Reference, isLocal: Bool, address: String) {
             self.reference = reference
             self.isLocal = isLocal
             self.address = Redaction.address(address)
@@ -44,10 +39,10 @@ package struct SourceRecord: Sendable, Hashable {
     }
 
     package private(set) var images: [Image] = []
-    package private(set) var blobs: [Blob] = []
+    private(set) var blobs: [Blob] = []
     /// Address with `#REF` → commit.
     package private(set) var repositories: [String: String] = [:]
-    package private(set) var bundles: Set<Bundle> = []
+    private(set) var bundles: Set<Bundle> = []
     /// Address → digest of the file.
     package private(set) var files: [String: Digest] = [:]
     /// Names of the client's directories.
@@ -62,7 +57,7 @@ package struct SourceRecord: Sendable, Hashable {
         if !isKnown { images.append(image) }
     }
 
-    package mutating func add(_ blob: Blob) {
+    mutating func add(_ blob: Blob) {
         if !blobs.contains(blob) { blobs.append(blob) }
     }
 
@@ -70,7 +65,7 @@ package struct SourceRecord: Sendable, Hashable {
         repositories[Redaction.address(address)] = commit
     }
 
-    package mutating func add(_ bundle: Bundle) { bundles.insert(bundle) }
+    mutating func add(_ bundle: Bundle) { bundles.insert(bundle) }
 
     package mutating func addFile(_ address: String, digest: Digest) { files[Redaction.address(address)] = digest }
 

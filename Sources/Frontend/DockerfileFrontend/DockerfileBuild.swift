@@ -64,12 +64,12 @@ package struct DockerfileBuild {
                 let target = last.stages.plans[last.stages.target]
                 return try Subrequest.outline(
                     try last.outline(), of: target.name, comments: target.comments, loaded.dockerfile)
-            case .lint: return Subrequest.lint(linter.violations, failure: nil, source: loaded.dockerfile)
+            case .lint: return try Subrequest.lint(linter.violations, failure: nil, source: loaded.dockerfile)
             default: return output
             }
         } catch var error as DockerfileError {
             guard !isCheck else {
-                return Subrequest.lint(linter.violations, failure: error, source: loaded.dockerfile)
+                return try Subrequest.lint(linter.violations, failure: error, source: loaded.dockerfile)
             }
             error.warnings = linter.violations.map { warning($0, loaded) }
             throw error

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The name of an image as provenance, in-toto statements and scanners write it (purl-spec):
 /// `pkg:docker/NAMESPACE/NAME@TAG?platform=OS%2FARCHITECTURE`.
 package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
@@ -17,7 +19,7 @@ package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
     package init(of reference: Reference, platform: Platform? = nil, isLayout: Bool = false, file: File? = nil) {
         var plain = reference
         (plain.tag, plain.digest) = (nil, nil)
-        let name = plain.familiar.split(separator: "/").map { Self.escaped($0, keeping: "") }.joined(separator: "/")
+        let name = plain.familiar.split(separator: "/").map { PercentEncoding.encode($0) }.joined(separator: "/")
         let tag = reference.tag ?? (reference.digest == nil ? "latest" : nil)
         var qualifiers: [(String, String)] = []
         if let digest = reference.digest { qualifiers.append(("digest", digest.description)) }
@@ -30,9 +32,9 @@ package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
         case .bundle(let repository): qualifiers += [("ref_type", "bundle"), ("vcs_url", repository)]
         case nil: break
         }
-        let query = qualifiers.map { "\($0)=\(Self.escaped($1, keeping: ":"))" }.joined(separator: "&")
+        let query = qualifiers.map { "\($0)=\(PercentEncoding.encode($1, keeping: ":"))" }.joined(separator: "&")
         description =
-            "pkg:\(isLayout ? "oci" : "docker")/" + name + (tag.map { "@" + Self.escaped($0, keeping: "") } ?? "")
+            "pkg:\(isLayout ? "oci" : "docker")/" + name + (tag.map { "@" + PercentEncoding.encode($0) } ?? "")
             + (query.isEmpty ? "" : "?" + query)
     }
 
@@ -44,38 +46,12 @@ package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
         guard let place = parts.first else { return nil }
         var digest: String?
         for qualifier in parts.count > 1 ? parts[1].split(separator: "&") : [] {
-            let pair = qualifier.split(separator: "=", maxSplits: 1).map(unescaped)
+            let pair = qualifier.split(separator: "=", maxSplits: 1).map(PercentEncoding.decode)
             if pair.first == "ref_type" { return nil }
             if pair.first == "digest", pair.count == 2 { digest = pair[1] }
         }
-        let named = place.split(separator: "@", maxSplits: 1, omittingEmptySubsequences: false).map(unescaped)
+        let named = place.split(separator: "@", maxSplits: 1, omittingEmptySubsequences: false).map(PercentEncoding.decode)
         let text = named[0] + (named.count > 1 ? ":" + named[1] : "") + (digest.map { "@" + $0 } ?? "")
         return try? Reference(parsing: text)
-    }
-
-    private static func unescaped(_ text: some StringProtocol) -> String {
-        var bytes: [UInt8] = []
-        var rest = Substring(text).utf8
-        while let byte = rest.popFirst() {
-            if byte == UInt8(ascii: "%"), let value = UInt8(String(Substring(rest.prefix(2))), radix: 16) {
-                bytes.append(value)
-                rest = rest.dropFirst(2)
-            } else {
-                bytes.append(byte)
-            }
-        }
-        return String(decoding: bytes, as: UTF8.self)
-    }
-
-    private static func escaped(_ text: some StringProtocol, keeping kept: String) -> String {
-        var result = ""
-        for byte in text.utf8 {
-            let character = Character(Unicode.Scalar(byte))
-            let isPlain =
-                byte < 0x80 && (character.isLetter || character.isNumber || ("-_.~" + kept).contains(character))
-            let hex = String(byte, radix: 16, uppercase: true)
-            result += isPlain ? String(character) : "%" + (hex.count < 2 ? "0" : "") + hex
-        }
-        return result
     }
 }

@@ -32,8 +32,9 @@ package struct Reference: Hashable, Sendable {
             digest = parsed
             rest = rest[..<at]
         }
+        // As in Docker, `localhost:5000` without a path is a name with a tag.
         let lastSlash = rest.lastIndex(of: "/") ?? rest.startIndex
-        if let colon = rest[lastSlash...].lastIndex(of: ":"), Self.hasTag(rest, colon: colon) {
+        if let colon = rest[lastSlash...].lastIndex(of: ":") {
             let tagText = String(rest[rest.index(after: colon)...])
             guard Self.isTag(tagText) else { throw .invalid(text, "\"\(tagText)\" is no tag") }
             tag = tagText
@@ -60,14 +61,9 @@ package struct Reference: Hashable, Sendable {
         if tag == nil && digest == nil { tag = "latest" }
     }
 
-    private static func hasTag(_ text: Substring, colon: Substring.Index) -> Bool {
-        // `localhost:5000` alone has no path after the port; it is a name with a tag, as Docker reads it.
-        !text[text.index(after: colon)...].contains("/")
-    }
-
     private static func isTag(_ text: String) -> Bool {
         guard let first = text.utf8.first, text.utf8.count <= 128 else { return false }
-        return (isWord(first))
+        return isWord(first)
             && text.utf8.allSatisfy { isWord($0) || $0 == UInt8(ascii: ".") || $0 == UInt8(ascii: "-") }
     }
 

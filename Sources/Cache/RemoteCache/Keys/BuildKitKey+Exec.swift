@@ -18,7 +18,7 @@ extension BuildKitKey {
         for index in exec.meta.extraHosts.indices { exec.meta.extraHosts[index].ip = "" }
         for index in exec.mounts.indices {
             let mount = exec.mounts[index]
-            exec.mounts[index].selector = unclear.contains(mount.input) ? cleanedPath(mount.selector) : ""
+            exec.mounts[index].selector = unclear.contains(mount.input) ? GoPath.rooted(mount.selector) : ""
             if !isDefaultVolume(exec.mounts[index]) {
                 exec.mounts[index].cacheOpt.id = ""
                 exec.mounts[index].cacheOpt.sharing = .shared
@@ -52,7 +52,7 @@ extension BuildKitKey {
         let parts = mounts.map { names(in: $0.selector) }
         let places = mounts.map { names(in: $0.dest) }
         guard mounts.count > 1, var part = parts.first, var place = places.first else { return true }
-        guard withoutNested(mounts.map { cleanedPath($0.selector) }).count == mounts.count else { return false }
+        guard withoutNested(mounts.map { GoPath.rooted($0.selector) }).count == mounts.count else { return false }
         while let name = part.last, name == place.last {
             part.removeLast()
             place.removeLast()
@@ -69,7 +69,7 @@ extension BuildKitKey {
     private static func input(_ index: Int, of exec: Pb_ExecOp) -> Input {
         let mounts = mounts(of: index, in: exec)
         guard let last = mounts.last else { return Input() }
-        let paths = mounts.map { cleanedPath($0.selector) }
+        let paths = mounts.map { GoPath.rooted($0.selector) }
         let selector = Digest.of(paths.map { Array($0.utf8) }.joined(separator: [0]))
         // The last mount decides whether content counts; it must be a key for each of them.
         let isKey = zip(mounts, paths).allSatisfy { $0.output == -1 || $0.readonly || $1 == "/" }
@@ -92,12 +92,5 @@ extension BuildKitKey {
         }.sorted { $0.lexicographicallyPrecedes($1) }.map { String(decoding: $0, as: UTF8.self) }
     }
 
-    /// The path from the root, without `.` and `..` (Go's `path.Join("/", …)`).
-    private static func cleanedPath(_ path: String) -> String { "/" + names(in: path).joined(separator: "/") }
-
-    private static func names(in path: String) -> [Substring] {
-        path.split(separator: "/").reduce(into: []) { names, name in
-            if name == ".." { _ = names.popLast() } else if name != "." { names.append(name) }
-        }
-    }
+    private static func names(in path: String) -> [Substring] { GoPath.rooted(path).split(separator: "/") }
 }

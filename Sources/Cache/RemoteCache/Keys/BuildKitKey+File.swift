@@ -23,7 +23,7 @@ extension BuildKitKey {
             // Else the whole path counts, though a buildkitd leaves it out and may take the wrong result.
             let source = Int(action.secondaryInput)
             if reads.indices.contains(source), isClear(reads[source]) {
-                copy.src = lastName(of: copy.src)
+                copy.src = GoPath.base(copy.src)
             }
             return JSONValue(copy).compact
         case .mkfile(let file):
@@ -43,13 +43,8 @@ extension BuildKitKey {
         // Contents are in the order of their paths: it has to be that of the names.
         return parts.count == read.count
             && zip(parts, parts.dropFirst()).allSatisfy {
-                $0.path == $1.path || lastName(of: $0.path).utf8.lexicographicallyPrecedes(lastName(of: $1.path).utf8)
+                $0.path == $1.path || GoPath.base($0.path).utf8.lexicographicallyPrecedes(GoPath.base($1.path).utf8)
             }
-    }
-
-    /// Go's `path.Base`.
-    private static func lastName(of path: String) -> String {
-        path.isEmpty ? "." : path.split(separator: "/").last.map(String.init) ?? "/"
     }
 
     /// Whether each action changes the result of the one before, and copies come from the second input: such keys are

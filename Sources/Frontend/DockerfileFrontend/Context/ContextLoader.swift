@@ -129,7 +129,7 @@ struct ContextLoader {
         var builder = DefinitionBuilder()
         let edge: DefinitionBuilder.Edge?
         var names = [options.filename]
-        let label = "[internal] load build definition from \(SlashPath.base(options.filename))"
+        let label = "[internal] load build definition from \(GoPath.base(options.filename))"
         let isLocal = options.attributes["dockerfilekey"] != nil
         if let named = options.attributes["context:dockerfile"] {
             edge = try await source(named, name: "dockerfile").add(

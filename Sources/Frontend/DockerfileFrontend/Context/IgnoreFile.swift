@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 
 /// Reads `.dockerignore` into exclude patterns.
@@ -22,42 +23,10 @@ enum IgnoreFile {
             guard !pattern.isEmpty else {
                 throw DockerfileError(.invalidAttribute, "the ignore file has an illegal exclusion pattern: \"!\"")
             }
-            var cleaned = SlashPath.clean(String(pattern))
+            var cleaned = GoPath.clean(String(pattern))
             if cleaned.count > 1, cleaned.hasPrefix("/") { cleaned.removeFirst() }
             result.append((isNegated ? "!" : "") + cleaned)
         }
         return result
-    }
-}
-
-/// Paths with `/`, as Go's `path` package treats them.
-enum SlashPath {
-    /// Shortest equal path: no `.`, no empty parts, `..` taken as far as it goes.
-    static func clean(_ path: String) -> String {
-        let isAbsolute = path.hasPrefix("/")
-        var parts: [Substring] = []
-        for part in path.split(separator: "/") where part != "." {
-            if part == "..", let last = parts.last, last != ".." {
-                parts.removeLast()
-            } else if part != ".." || !isAbsolute {
-                parts.append(part)
-            }
-        }
-        let joined = parts.joined(separator: "/")
-        return isAbsolute ? "/" + joined : joined.isEmpty ? "." : joined
-    }
-
-    /// `path` below `directory`, unless it is absolute; clean.
-    static func resolve(_ path: String, in directory: String) -> String {
-        clean(path.hasPrefix("/") ? path : directory + "/" + path)
-    }
-
-    /// `path` taken from the root, whether it begins with `/` or not.
-    static func rooted(_ path: String) -> String { clean("/" + path) }
-
-    /// The last part; `/` for the root, `.` for nothing.
-    static func base(_ path: String) -> String {
-        guard let last = path.split(separator: "/").last else { return path.isEmpty ? "." : "/" }
-        return String(last)
     }
 }

@@ -12,22 +12,9 @@ struct BaseLoader {
     let target: Platform
     /// Whether the client named no platform, so that a base image may decide.
     let isImplicitTarget: Bool
-    private(set) var images: ResolvedImages
-    private(set) var stages: StageGraph
-    private(set) var draft: GraphDraft
-
-    init(
-        options: BuildOptions, loader: ContextLoader, target: Platform, isImplicitTarget: Bool, images: ResolvedImages,
-        stages: StageGraph, draft: GraphDraft
-    ) {
-        self.options = options
-        self.loader = loader
-        self.target = target
-        self.isImplicitTarget = isImplicitTarget
-        self.images = images
-        self.stages = stages
-        self.draft = draft
-    }
+    var images: ResolvedImages
+    var stages: StageGraph
+    var draft: GraphDraft
 
     /// Loads the bases of all that the target needs, and puts their triggers before the stages' instructions.
     mutating func load() async throws {
@@ -237,4 +224,16 @@ struct BaseLoader {
 
 extension String {
     fileprivate var withoutSlashes: String { cutPrefix("//") ?? self }
+}
+
+/// What is known of an input that another build made.
+enum InputMetadata {
+    /// The image config in a JSON object whose values are base64; empty when there is none.
+    static func config(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
+        guard let text, !text.isEmpty else { return [] }
+        guard let map = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8)) else {
+            throw DockerfileError(.invalidAttribute, "input metadata is no JSON object of base64 texts")
+        }
+        return [UInt8](map["containerimage.config/\(platform)"] ?? map["containerimage.config"] ?? Data())
+    }
 }

@@ -11,14 +11,7 @@ struct BuildContext {
     let excludes: [String]
     /// Why the ignore file can't be read; matters only when something is read of the context.
     let fault: DockerfileError?
-    private(set) var usedPaths: Set<String> = []
-
-    init(edge: DefinitionBuilder.Edge?, isLocal: Bool, excludes: [String], fault: DockerfileError?) {
-        self.edge = edge
-        self.isLocal = isLocal
-        self.excludes = excludes
-        self.fault = fault
-    }
+    var usedPaths: Set<String> = []
 
     /// The tree for a step that reads `path` of it.
     mutating func edge(reading path: String) throws(DockerfileError) -> DefinitionBuilder.Edge? {

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -5,7 +6,7 @@ extension Instruction.Copy {
     /// What all copies of the instruction have in common, but for the owner; `directory` is the stage's.
     func action(in directory: String) throws(DockerfileError) -> Pb_FileActionCopy {
         var action = Pb_FileActionCopy()
-        action.dest = SlashPath.resolve(destination, in: directory)
+        action.dest = GoPath.resolve(destination, in: directory)
         let isDirectory = destination.isEmpty || destination == "." || destination.hasSuffix("/")
         if isDirectory, action.dest != "/" { action.dest += "/" }
         action.mode = -1
@@ -74,14 +75,14 @@ extension Instruction.Copy {
                 path = String(source[..<pivot.lowerBound])
                 pattern = String(source[pivot.upperBound...])
             }
-            pattern = String(SlashPath.rooted(pattern).dropFirst())
+            pattern = String(GoPath.rooted(pattern).dropFirst())
             action.includePatterns = [pattern]
             // Named from the root of the tree, unlike the pattern.
             if !source.contains(where: { "*?[\\".contains($0) }) {
-                action.requiredPaths = [SlashPath.rooted(path + "/" + pattern)]
+                action.requiredPaths = [GoPath.rooted(path + "/" + pattern)]
             }
         }
-        action.src = SlashPath.rooted(path)
+        action.src = GoPath.rooted(path)
         action.followSymlink = true
         action.dirCopyContents = true
         action.allowWildcard = true

@@ -1,3 +1,4 @@
+internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
@@ -13,18 +14,18 @@ extension Pb_OpMetadata {
 }
 
 /// An action of a file op that copies from another vertex, or makes something.
-struct FileStep {
-    enum Action {
-        case copy(Pb_FileActionCopy, source: DefinitionBuilder.Edge?)
-        case makeFile(Pb_FileActionMkFile)
-        case makeDirectory(Pb_FileActionMkDir)
+enum FileStep {
+    case copy(Pb_FileActionCopy, source: DefinitionBuilder.Edge?)
+    case makeFile(Pb_FileActionMkFile)
+    case makeDirectory(Pb_FileActionMkDir)
+}
+
+extension Pb_SourceOp {
+    init(_ identifier: String, _ attributes: [String: String]) {
+        self.init()
+        self.identifier = identifier
+        attrs = attributes
     }
-
-    var action: Action
-
-    init(copy: Pb_FileActionCopy, source: DefinitionBuilder.Edge?) { action = .copy(copy, source: source) }
-    init(_ file: Pb_FileActionMkFile) { action = .makeFile(file) }
-    init(_ directory: Pb_FileActionMkDir) { action = .makeDirectory(directory) }
 }
 
 extension DefinitionBuilder {
@@ -32,11 +33,8 @@ extension DefinitionBuilder {
         _ identifier: String, _ attributes: [String: String], name: String, platform: Platform? = nil,
         command: String? = nil, locations: [Pb_Location] = []
     ) -> Edge {
-        var source = Pb_SourceOp()
-        source.identifier = identifier
-        source.attrs = attributes
-        return add(
-            .source(source), platform: platform, metadata: .named(name, command: command), locations: locations)
+        add(
+            .source(Pb_SourceOp(identifier, attributes)), platform: platform, metadata: .named(name, command: command), locations: locations)
     }
 
     mutating func addLocal(
@@ -57,7 +55,17 @@ extension DefinitionBuilder {
         copy.timestamp = -1
         copy.attemptUnpackDockerCompatibility = true
         copy.createDestPath = true
-        return addFile([.init(copy: copy, source: source)], over: nil, metadata: .named(name))
+        return addFile([.copy(copy, source: source)], over: nil, metadata: .named(name))
+    }
+
+    /// Adds a file op that writes a here-document to an empty directory.
+    mutating func addInlineFile(_ path: String, mode: Int32, text: String) -> Edge {
+        var file = Pb_FileActionMkFile()
+        file.path = path
+        file.mode = mode
+        file.data = Data(text.utf8)
+        file.timestamp = -1
+        return addFile([.makeFile(file)], over: nil, metadata: .named("[internal] preparing inline document"))
     }
 
     /// One file op of chained actions over `base`; only the last has an output.
@@ -66,7 +74,7 @@ extension DefinitionBuilder {
     ) -> Edge {
         var inputs: [Edge] = base.map { [$0] } ?? []
         for step in steps {
-            if case .copy(_, let source?) = step.action, !inputs.contains(source) { inputs.append(source) }
+            if case .copy(_, let source?) = step, !inputs.contains(source) { inputs.append(source) }
         }
         var op = Pb_FileOp()
         // Names are those of the tree below all actions.
@@ -77,7 +85,7 @@ extension DefinitionBuilder {
             action.input = baseInput
             action.secondaryInput = -1
             action.output = index == steps.count - 1 ? 0 : -1
-            switch step.action {
+            switch step {
             case .copy(var copy, let source):
                 action.secondaryInput = source.flatMap { inputs.firstIndex(of: $0) }.map(Int64.init) ?? -1
                 if copy.hasOwner { copy.owner.nameInput(accounts) }

@@ -1,5 +1,5 @@
 /// Variables in the order in which they were last set.
-struct EnvironmentList: Hashable, Sendable {
+struct EnvironmentList: Sendable {
     private(set) var entries: [(key: String, value: String)] = []
 
     subscript(key: String) -> String? { entries.last { $0.key == key }?.value }
@@ -16,7 +16,4 @@ struct EnvironmentList: Hashable, Sendable {
     var texts: [String] { entries.map { $0.key + "=" + $0.value } }
 
     var keys: [String] { entries.map(\.key) }
-
-    static func == (left: Self, right: Self) -> Bool { left.texts == right.texts }
-    func hash(into hasher: inout Hasher) { hasher.combine(texts) }
 }

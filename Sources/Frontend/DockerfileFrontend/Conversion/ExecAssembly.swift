@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -58,7 +59,7 @@ struct ExecAssembly {
 
     mutating func addSecret(_ mount: RunMount) {
         var id = mount.source.isEmpty ? mount.id : mount.source
-        if id.isEmpty { id = SlashPath.base(mount.target) }
+        if id.isEmpty { id = GoPath.base(mount.target) }
         if let name = mount.env {
             var variable = Pb_SecretEnv()
             variable.id = id
@@ -69,7 +70,7 @@ struct ExecAssembly {
         }
         var message = Pb_Mount()
         message.input = -1
-        message.dest = mount.target.isEmpty ? "/run/secrets/" + SlashPath.base(id) : mount.target
+        message.dest = mount.target.isEmpty ? "/run/secrets/" + GoPath.base(id) : mount.target
         message.mountType = .secret
         message.secretOpt.id = id
         message.secretOpt.uid = mount.uid ?? 0

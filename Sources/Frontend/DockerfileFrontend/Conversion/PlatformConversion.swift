@@ -70,13 +70,13 @@ struct PlatformConversion {
             sessionID: loaded.context.isLocal ? loader.sessionID(for: "context") : loader.environment.sessionID)
         if !loaded.context.isLocal, let directory = options.attributes["contextsubdir"], !directory.isEmpty {
             var copy = Pb_FileActionCopy()
-            copy.src = SlashPath.rooted(directory)
+            copy.src = GoPath.rooted(directory)
             copy.dest = "/"
             copy.mode = -1
             copy.timestamp = -1
             copy.dirCopyContents = true
             edge = draft.builder.addFile(
-                [FileStep(copy: copy, source: edge)], over: nil, metadata: .named("[internal] load build context"))
+                [.copy(copy, source: edge)], over: nil, metadata: .named("[internal] load build context"))
         }
         return BuildContext(
             edge: edge, isLocal: loaded.context.isLocal, excludes: loaded.excludes, fault: loaded.contextFault)
@@ -129,5 +129,27 @@ struct PlatformConversion {
             id: id, platform: platform, definition: try draft.builder.definition(of: plan.root),
             config: [UInt8](try encoder.encode(image)), baseConfig: plan.baseConfig, epoch: epoch,
             scanTargets: try ScanTargets(of: stages, globals, context: contextEdge, in: draft.builder))
+    }
+}
+
+/// BuildKit's metadata of a result.
+enum ResultMetadata {
+    static func of(
+        _ results: [FrontendOutput.PlatformResult], isMultiPlatform: Bool
+    ) -> [String: [UInt8]] {
+        var metadata: [String: [UInt8]] = [:]
+        for result in results {
+            let suffix = isMultiPlatform ? "/" + result.id : ""
+            metadata["containerimage.config" + suffix] = result.config
+            if let base = result.baseConfig { metadata["containerimage.base.config" + suffix] = base }
+            if let epoch = result.epoch { metadata["source.date.epoch" + suffix] = Array(String(epoch).utf8) }
+        }
+        let platforms = results.map { result in
+            var platform = result.platform
+            platform.osFeatures = nil
+            return JSONValue(["ID": result.id, "Platform": platform])
+        }
+        metadata["refs.platforms"] = JSONValue(["Platforms": platforms]).compact
+        return metadata
     }
 }

@@ -52,10 +52,7 @@ struct SourceDate {
         case .local: return nil
         case .git(let reference): return try await time(of: Self.source(of: reference, keepsGitDirectory: false), label)
         case .archive(let url), .file(let url):
-            var source = Pb_SourceOp()
-            source.identifier = url
-            source.attrs = ["http.filename": ContextSource.fileName]
-            return try await time(of: source, label)
+            return try await time(of: Pb_SourceOp(url, ["http.filename": ContextSource.fileName]), label)
         case .definition(let definition):
             let sources = try definition.def.compactMap { bytes -> Pb_SourceOp? in
                 guard case .source(let source) = try DefinitionBuilder.decode([UInt8](bytes)).op else { return nil }
@@ -91,10 +88,7 @@ struct SourceDate {
     }
 
     private static func source(of repository: GitReference, keepsGitDirectory: Bool) -> Pb_SourceOp {
-        var source = Pb_SourceOp()
-        source.identifier = repository.identifier
-        source.attrs = repository.attributes(keepsGitDirectory: keepsGitDirectory)
-        return source
+        Pb_SourceOp(repository.identifier, repository.attributes(keepsGitDirectory: keepsGitDirectory))
     }
 
     /// The file or repository that a stage downloads: one that gives the time does nothing else.
@@ -153,10 +147,6 @@ struct SourceDate {
             throw DockerfileError(
                 .invalidInstruction, "\(Self.argument) stage source must be a single HTTP(S) or Git ADD")
         }
-        var source = Pb_SourceOp()
-        source.identifier = text
-        source.attrs = RemoteSource.attributes(
-            ofDownload: text, checksum: copy.checksum)
-        return source
+        return Pb_SourceOp(text, RemoteSource.attributes(ofDownload: text, checksum: copy.checksum))
     }
 }

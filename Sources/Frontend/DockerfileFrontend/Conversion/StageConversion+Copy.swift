@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -16,16 +17,10 @@ extension StageConversion {
         var steps: [FileStep] = []
         for source in copy.sources { steps.append(try fileStep(source, copy, template, step, title)) }
         for content in copy.contents {
-            var file = Pb_FileActionMkFile()
-            file.path = SlashPath.rooted(content.name)
-            file.mode = 0o644
-            file.data = Data(content.data.utf8)
-            file.timestamp = -1
-            let made = draft.builder.addFile(
-                [FileStep(file)], over: nil, metadata: .named("[internal] preparing inline document"))
             var action = template
-            action.src = file.path
-            steps.append(FileStep(copy: action, source: made))
+            action.src = GoPath.rooted(content.name)
+            let made = draft.builder.addInlineFile(action.src, mode: 0o644, text: content.data)
+            steps.append(.copy(action, source: made))
         }
 
         let places = draft.locations(instruction.lines)
@@ -94,7 +89,7 @@ extension StageConversion {
             let edge = draft.builder.addSource(
                 reference.identifier, reference.attributes(keepsGitDirectory: copy.keepsGitDirectory ?? false),
                 name: title, command: instruction.original, locations: draft.locations(instruction.lines))
-            return FileStep(copy: action, source: edge)
+            return .copy(action, source: edge)
         }
         if ContextLoader.isURL(source) {
             guard copy.isAdd else { throw DockerfileError(.invalidInstruction, "source can't be a URL for COPY") }
@@ -104,15 +99,15 @@ extension StageConversion {
                 locations: draft.locations(instruction.lines))
             action.src = "/" + (attributes["http.filename"] ?? "")
             action.attemptUnpackDockerCompatibility = copy.unpacks ?? false
-            return FileStep(copy: action, source: edge)
+            return .copy(action, source: edge)
         }
-        if copy.from.isEmpty { lintIgnored(SlashPath.clean(source), copy, instruction.lines) }
+        if copy.from.isEmpty { lintIgnored(GoPath.clean(source), copy, instruction.lines) }
         copy.complete(&action, for: source)
         let edge = try edge(
-            of: step.sources.first ?? .context, reading: SlashPath.rooted(source),
+            of: step.sources.first ?? .context, reading: GoPath.rooted(source),
             fault: "cannot copy from stage \(GoText.quoted(copy.from)), it needs to be defined before current stage "
                 + GoText.quoted(stage.displayName))
-        return FileStep(copy: action, source: edge)
+        return .copy(action, source: edge)
     }
 
     /// Warns of a source that the ignore file keeps out of the context.

@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -55,13 +56,7 @@ extension StageConversion {
         let title = instruction.original + " (" + Self.summary(first.content) + ")"
         guard stage.image.os != "windows", first.text.hasPrefix("#!") else { return ([first.text], title) }
         let directory = "/dev/pipes/"
-        var file = Pb_FileActionMkFile()
-        file.path = "/" + first.name
-        file.mode = 0o755
-        file.data = Data(first.text.utf8)
-        file.timestamp = -1
-        let script = draft.builder.addFile(
-            [FileStep(file)], over: nil, metadata: .named("[internal] preparing inline document"))
+        let script = draft.builder.addInlineFile("/" + first.name, mode: 0o755, text: first.text)
         assembly.mounts.append(
             ExecAssembly.Mount(target: directory, kind: .bind, source: script, selector: "/", isReadOnly: true))
         return ([directory + first.name], title)
@@ -95,19 +90,19 @@ extension StageConversion {
         }
         // Without a target it is the working directory.
         let isAbsolute = mount.target.hasPrefix("/")
-        let target = isAbsolute ? mount.target : SlashPath.resolve(mount.target, in: stage.directory)
+        let target = isAbsolute ? mount.target : GoPath.resolve(mount.target, in: stage.directory)
         guard target != "/" else {
             throw DockerfileError(.invalidInstruction, "invalid mount target \(GoText.quoted(target))")
         }
         var exec = ExecAssembly.Mount(target: target, kind: .bind, isReadOnly: mount.isReadOnly)
-        let path = SlashPath.rooted(mount.source)
+        let path = GoPath.rooted(mount.source)
         switch mount.kind {
         case .tmpfs:
             exec.kind = .tmpfs(mount.size)
             assembly.mounts.append(exec)
             return
         case .cache:
-            let id = mount.id.isEmpty ? SlashPath.clean(mount.target) : mount.id
+            let id = mount.id.isEmpty ? GoPath.clean(mount.target) : mount.id
             exec.kind = .cache(options.cacheNamespace + "/" + id, mount.sharing ?? .shared)
             if !mount.from.isEmpty { exec.source = try edge(of: source, mount, path) }
         default: exec.source = try edge(of: source, mount, path)
@@ -122,7 +117,7 @@ extension StageConversion {
             directory.owner.user.byID = mount.uid ?? 0
             directory.owner.group.byID = mount.gid ?? 0
             exec.source = draft.builder.addFile(
-                [FileStep(directory)], over: exec.source,
+                [.makeDirectory(directory)], over: exec.source,
                 metadata: .named("[internal] setting cache mount permissions"))
             exec.selector = "/cache"
         }

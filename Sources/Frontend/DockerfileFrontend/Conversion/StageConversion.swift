@@ -68,7 +68,7 @@ struct StageConversion {
             stage.variables.set(parts[0], parts.count == 2 ? parts[1] : "")
         }
         let directory = image.config.workingDir ?? "/"
-        stage.directory = directory.hasPrefix("/") ? directory : SlashPath.rooted(directory)
+        stage.directory = directory.hasPrefix("/") ? directory : GoPath.rooted(directory)
         stage.user = image.config.user ?? ""
     }
 
@@ -137,12 +137,12 @@ struct StageConversion {
         stage.hasWorkdir = true
         // An absolute path stays as written, with a slash at its end too: it is part of the image's config.
         let current = stage.directory
-        let directory = path.isEmpty ? current : path.hasPrefix("/") ? path : SlashPath.resolve(path, in: current)
+        let directory = path.isEmpty ? current : path.hasPrefix("/") ? path : GoPath.resolve(path, in: current)
         stage.directory = directory
         stage.image.config.workingDir = directory
         if directory != "/" {
             var action = Pb_FileActionMkDir()
-            action.path = SlashPath.clean(directory)
+            action.path = GoPath.clean(directory)
             action.mode = 0o755
             action.makeParents = true
             // An epoch makes the directory, and so the layer, the same at any time.
@@ -151,7 +151,7 @@ struct StageConversion {
             if !user.isEmpty { action.owner = owner(user) }
             let name = stepName(stage.variables.shown(instruction.original))
             stage.root = draft.builder.addFile(
-                [FileStep(action)], over: stage.root,
+                [.makeDirectory(action)], over: stage.root,
                 metadata: .named(name, command: instruction.original), locations: draft.locations(instruction.lines))
         }
         history("WORKDIR " + directory, makesLayer: directory != "/")

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The parameters that stages take: what `docker build --call outline` lists.
 struct StageOutline: Hashable, Sendable {
     /// A build argument.
@@ -62,7 +64,7 @@ struct StageOutline: Hashable, Sendable {
         switch mount.kind {
         case .secret:
             let base = mount.source.isEmpty ? mount.id : mount.source
-            let name = base.isEmpty ? SlashPath.base(mount.target) : base
+            let name = base.isEmpty ? GoPath.base(mount.target) : base
             guard !secrets.contains(where: { $0.name == name }) else { return }
             secrets.append(Need(name: name, isRequired: mount.isRequired, lines: lines))
         case .ssh:

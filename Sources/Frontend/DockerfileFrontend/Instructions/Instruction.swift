@@ -101,7 +101,6 @@ struct Instruction: Hashable, Sendable {
         var startPeriod: Int64 = 0
         var startInterval: Int64 = 0
         var retries = 0
-        var isShellForm = false
     }
 
     /// Whether it is a RUN with mounts.

@@ -47,7 +47,7 @@ struct InstructionParser {
             return .expose(ports)
         case "VOLUME":
             try noFlags(raw)
-            let volumes = try jsonOrWords(raw.arguments)
+            let volumes = try execForm(raw.arguments) ?? Self.words(raw.arguments)
             guard !volumes.isEmpty else { throw atLeastOne(raw) }
             guard !volumes.contains(where: \.trimmed.isEmpty) else {
                 throw fault("VOLUME specified can not be an empty string")
@@ -143,18 +143,16 @@ struct InstructionParser {
 
     /// Exec form when it is a JSON array of strings, else shell form.
     func command(_ text: String) throws(DockerfileError) -> Instruction.CommandLine {
-        switch ExecForm.parse(text) {
-        case .strings(let words): .init(words: words, isShellForm: false)
-        case .otherElements: throw fault("when using JSON array syntax, arrays must be comprised of strings only")
-        case .noArray: .init(words: text.isEmpty ? [] : [text], isShellForm: true)
-        }
+        if let words = try execForm(text) { return .init(words: words, isShellForm: false) }
+        return .init(words: text.isEmpty ? [] : [text], isShellForm: true)
     }
 
-    private func jsonOrWords(_ text: String) throws(DockerfileError) -> [String] {
+    /// Returns the words of a JSON array of strings, or nil if the text is not an array.
+    func execForm(_ text: String) throws(DockerfileError) -> [String]? {
         switch ExecForm.parse(text) {
         case .strings(let words): words
         case .otherElements: throw fault("when using JSON array syntax, arrays must be comprised of strings only")
-        case .noArray: Self.words(text)
+        case .noArray: nil
         }
     }
 
@@ -216,7 +214,7 @@ struct InstructionParser {
         }
         if ["RUN", "CMD", "ENTRYPOINT", "COPY", "ADD", "VOLUME", "SHELL"].contains(trigger) {
             // What is no exec form now never will be.
-            _ = try jsonOrWords(
+            _ = try execForm(
                 RawInstruction(line: raw.arguments, lines: raw.lines, comments: [], escape: escape).arguments)
         }
         var expression = String(raw.original.dropFirst(raw.keyword.count).trimmed)
@@ -229,5 +227,112 @@ struct InstructionParser {
     /// Words between blanks, without regard to quotes.
     static func words(_ text: String) -> [String] {
         text.split(whereSeparator: \.isWhitespace).map(String.init)
+    }
+
+    func copy(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Copy {
+        let flags = try InstructionFlags(
+            raw.flags,
+            allowed: [
+                ("chown", .text), ("from", .text), ("chmod", .text), ("link", .boolean), ("parents", .boolean),
+                ("exclude", .list),
+            ])
+        var copy = try sources(raw, isAdd: false)
+        copy.from = flags.text("from")
+        copy.keepsParents = flags.boolean("parents") ?? false
+        common(flags, &copy)
+        return copy
+    }
+
+    func add(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Copy {
+        let flags = try InstructionFlags(
+            raw.flags,
+            allowed: [
+                ("chown", .text), ("chmod", .text), ("link", .boolean), ("keep-git-dir", .boolean), ("checksum", .text),
+                ("unpack", .boolean), ("exclude", .list),
+            ])
+        var copy = try sources(raw, isAdd: true)
+        copy.checksum = flags.text("checksum")
+        copy.keepsGitDirectory = flags.boolean("keep-git-dir")
+        copy.unpacks = flags.boolean("unpack")
+        common(flags, &copy)
+        return copy
+    }
+
+    private func common(_ flags: InstructionFlags, _ copy: inout Instruction.Copy) {
+        copy.owner = flags.text("chown")
+        copy.mode = flags.text("chmod")
+        copy.isLinked = flags.boolean("link") ?? false
+        copy.excludes = flags.list("exclude")
+    }
+
+    private func sources(_ raw: RawInstruction, isAdd: Bool) throws(DockerfileError) -> Instruction.Copy {
+        let words = try execForm(raw.arguments) ?? (raw.heredocs.isEmpty ? Self.words(raw.arguments) : Heredoc.words(in: raw.arguments))
+        guard let destination = words.last else { throw fault("\(raw.name) requires at least one argument") }
+        guard words.count > 1 else {
+            throw fault(
+                "\(raw.name) requires at least two arguments, but only one was provided. "
+                    + "Destination could not be determined")
+        }
+        if Heredoc(word: destination) != nil, !raw.heredocs.isEmpty {
+            throw fault("\(raw.name) cannot accept a heredoc as a destination")
+        }
+        var copy = Instruction.Copy(isAdd: isAdd, sources: [], contents: [], destination: destination)
+        var pending = raw.heredocs[...]
+        for word in words.dropLast() {
+            if !raw.heredocs.isEmpty, Heredoc(word: word) != nil, let heredoc = pending.popFirst() {
+                copy.contents.append(
+                    Instruction.Content(name: heredoc.name, data: heredoc.text, expands: heredoc.expands))
+            } else {
+                copy.sources.append(word)
+            }
+        }
+        return copy
+    }
+
+    /// Shortest allowed probe interval: Docker's engine refuses less.
+    private static let intervalMin: Int64 = 1_000_000
+
+    func healthcheck(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Healthcheck {
+        let flags = try InstructionFlags(
+            raw.flags,
+            allowed: [
+                ("interval", .text), ("timeout", .text), ("start-period", .text), ("start-interval", .text),
+                ("retries", .text),
+            ])
+        let kind = raw.arguments.prefix { !$0.isWhitespace }
+        let rest = String(raw.arguments.dropFirst(kind.count).trimmed)
+        switch kind.uppercased() {
+        case "": throw fault("HEALTHCHECK requires at least one argument")
+        case "NONE":
+            guard rest.isEmpty else { throw fault("HEALTHCHECK NONE takes no arguments") }
+            return Instruction.Healthcheck(test: ["NONE"])
+        case "CMD":
+            let command = try command(rest)
+            guard !command.words.isEmpty else { throw fault("Missing command after HEALTHCHECK CMD") }
+            var health = Instruction.Healthcheck(test: [command.isShellForm ? "CMD-SHELL" : "CMD"] + command.words)
+            health.interval = try duration(flags, "interval")
+            health.timeout = try duration(flags, "timeout")
+            health.startPeriod = try duration(flags, "start-period")
+            health.startInterval = try duration(flags, "start-interval")
+            let retries = flags.text("retries")
+            if !retries.isEmpty {
+                guard let count = Int(retries), count >= 0 else {
+                    throw fault("--retries must be a whole number and not negative (got \(retries))")
+                }
+                health.retries = count
+            }
+            return health
+        default: throw fault("Unknown type \(GoText.quoted(kind.uppercased())) in HEALTHCHECK (try CMD)")
+        }
+    }
+
+    private func duration(_ flags: InstructionFlags, _ name: String) throws(DockerfileError) -> Int64 {
+        let text = flags.text(name)
+        guard !text.isEmpty else { return 0 }
+        guard let value = GoDuration.nanoseconds(text) else { throw fault("invalid duration \(GoText.quoted(text))") }
+        guard value >= 0, value == 0 || value >= Self.intervalMin else {
+            throw fault("Interval \(GoText.quoted(name)) cannot be less than 1ms")
+        }
+        return value
     }
 }

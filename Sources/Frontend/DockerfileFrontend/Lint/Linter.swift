@@ -33,4 +33,131 @@ struct Linter: Sendable {
         throw DockerfileError(
             .lint, "lint violation found for rules: \(names)", lines: violations.first?.lines ?? [])
     }
+
+    /// Stage names that `FROM` can't refer to.
+    private static let reservedNames = ["scratch", "context"]
+
+    /// The rules about one instruction that need only its text.
+    mutating func lint(_ raw: RawInstruction) {
+        comments = raw.comments
+        defer { comments = [] }
+        switch raw.name {
+        case "MAINTAINER":
+            report(.maintainerDeprecated, "Maintainer instruction is deprecated in favor of using label", raw.lines)
+        case "FROM": lintStageName(raw)
+        default: break
+        }
+    }
+
+    private mutating func lintStageName(_ raw: RawInstruction) {
+        let words = InstructionParser.words(raw.arguments)
+        guard words.count == 3 else { return }
+        if words[2] != words[2].lowercased() {
+            report(.stageNameCasing, "Stage name '\(words[2])' should be lowercase", raw.lines)
+        }
+        let isLower = raw.keyword == raw.keyword.lowercased()
+        guard isLower || raw.keyword == raw.name else { return }
+        if words[1] != (isLower ? words[1].lowercased() : words[1].uppercased()) {
+            report(.fromAsCasing, "'\(words[1])' and '\(raw.keyword)' keywords' casing do not match", raw.lines)
+        }
+    }
+
+    /// A comment directly above a stage or an argument describes it, and so begins with its name.
+    mutating func lintDescription(_ keyword: String, _ names: [String], _ comments: [String], _ lines: LineRange) {
+        guard let comment = comments.last, let first = names.first else { return }
+        guard !names.contains(String(comment.prefix { $0 != " " })) else { return }
+        self.comments = comments
+        defer { self.comments = [] }
+        let name = names.count > 1 ? "<arg_key>" : first
+        report(
+            .invalidDefinitionDescription,
+            "Comment for \(keyword) should follow the format: `# \(name) <description>`", lines)
+    }
+
+    /// The rules about the file as a whole.
+    mutating func lintText(_ file: ParsedDockerfile) {
+        var names: Set<String> = []
+        for stage in file.stages where !stage.name.isEmpty {
+            if Self.reservedNames.contains(stage.name) {
+                report(
+                    .reservedStageName,
+                    "Stage name should not use the same name as reserved stage \(GoText.quoted(stage.name))",
+                    stage.lines)
+            }
+            if !names.insert(stage.name).inserted {
+                report(
+                    .duplicateStageName,
+                    "Duplicate stage name \(GoText.quoted(stage.name)), stage names should be unique", stage.lines)
+            }
+        }
+        lintCasing(
+            file.stages.flatMap { stage in
+                [(stage.fromKeyword, stage.lines)] + stage.instructions.map { ($0.keyword, $0.lines) }
+            })
+    }
+
+    private mutating func lintCasing(_ keywords: [(String, LineRange)]) {
+        var upper = 0
+        var lower = 0
+        for (word, _) in keywords {
+            if word == word.lowercased() { lower += 1 } else if word == word.uppercased() { upper += 1 }
+        }
+        let prefersLower = lower > upper
+        for (word, lines) in keywords {
+            let wanted = prefersLower ? word.lowercased() : word.uppercased()
+            guard word != wanted else { continue }
+            report(
+                .consistentInstructionCasing,
+                "Command '\(word)' should match the case of the command majority "
+                    + "(\(prefersLower ? "lowercase" : "uppercase"))", lines)
+        }
+    }
+
+    private static let secretWords: Set<String> = [
+        "apikey", "auth", "credential", "credentials", "key", "password", "pword", "passwd", "secret", "token",
+    ]
+    /// Words that say that a name holds no secret after all.
+    private static let harmlessWords: Set<String> = ["public", "file", "version"]
+
+    mutating func lintLegacy(_ name: String, _ lines: LineRange) {
+        report(
+            .legacyKeyValueFormat,
+            "\"\(name) key=value\" should be used instead of legacy \"\(name) key value\" format", lines)
+    }
+
+    /// `TOKEN`, `GITHUB_TOKEN`, but not `TOKEN_PUBLIC_KEY`, `TOKEN_FILE`, `KEYBOARD`.
+    mutating func lintSecret(_ name: String, _ variable: String, _ lines: LineRange) {
+        let parts = Set(variable.lowercased().split(separator: "_").map(String.init))
+        guard !parts.isDisjoint(with: Self.secretWords), parts.isDisjoint(with: Self.harmlessWords) else { return }
+        report(
+            .secretsUsedInArgOrEnv,
+            "Do not use ARG or ENV instructions for sensitive data (\(name) \(GoText.quoted(variable)))", lines)
+    }
+
+    mutating func lintShellForm(_ name: String, _ lines: LineRange) {
+        report(
+            .jsonArgsRecommended,
+            "JSON arguments recommended for \(name) to prevent unintended behavior related to OS signals", lines)
+    }
+
+    /// The earlier one is to blame, because it has no effect.
+    mutating func lintRepeated(_ name: String, _ earlier: LineRange) {
+        report(
+            .multipleInstructionsDisallowed,
+            "Multiple \(name) instructions should not be used in the same stage because only the last one "
+                + "will be used", earlier)
+    }
+
+    mutating func lintPort(_ port: String, _ lines: LineRange) {
+        let parts = port.split(separator: "/", maxSplits: 1)
+        if parts.count == 2, parts[1] != parts[1].lowercased() {
+            report(
+                .exposeProtoCasing, "Defined protocol '\(port)' in EXPOSE instruction should be lowercase", lines)
+        }
+        if port.contains(":") {
+            report(
+                .exposeInvalidFormat,
+                "EXPOSE instruction should not define an IP address or host-port mapping, found '\(port)'", lines)
+        }
+    }
 }

@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 
 /// The questions that a client may ask instead of a build; the answer is metadata alone.
 enum Subrequest: String {
@@ -6,6 +7,8 @@ enum Subrequest: String {
     case outline = "frontend.outline"
     case targets = "frontend.targets"
     case describe = "frontend.subrequests.describe"
+
+    private static let version = "1.0.0"
 
     /// Reads the `requestid` of a request; nil for a build.
     ///
@@ -18,119 +21,42 @@ enum Subrequest: String {
         return request
     }
 
-    // MARK: JSON forms, as BuildKit's clients read them
-
-    private struct Description: Encodable {
-        struct Name: Encodable {
-            var name: String
-            var description = ""
-        }
-        var name: String
-        var version = "1.0.0"
-        var type = "rpc"
-        var description: String
-        var opts: [Name] = []
-        var metadata = [Name(name: "result.json"), Name(name: "result.txt")]
-    }
-    private struct Position: Encodable { var line: Int }
-    private struct Range: Encodable {
-        var start: Position
-        var end: Position
-    }
-    private struct Location: Encodable {
-        var ranges: [Range]
-
-        init(_ lines: [LineRange]) {
-            ranges = lines.flatMap { Array($0.start...max($0.start, $0.end)) }.map {
-                Range(start: Position(line: $0), end: Position(line: $0))
-            }
-        }
-    }
-    private struct Source: Encodable {
-        var filename: String
-        var data: Data
-        var language = "Dockerfile"
-    }
-    private struct Warning: Encodable {
-        var ruleName: String
-        var description: String
-        var url: String
-        var detail: String
-        var location: Location
-    }
-    private struct BuildError: Encodable {
-        var message: String
-        var location: Location
-    }
-    private struct LintReport: Encodable {
-        var warnings: [Warning]
-        var sources: [Source]
-        var buildError: BuildError?
-    }
-    private struct Target: Encodable {
-        var name: String?
-        var isDefault: Bool?
-        var description: String?
-        var base: String
-        var platform: String?
-        var location: Location
-
-        enum CodingKeys: String, CodingKey {
-            case name, description, base, platform, location
-            case isDefault = "default"
-        }
-    }
-    private struct TargetList: Encodable {
-        var targets: [Target]
-        var sources: [Data]
-    }
-    private struct Parameter: Encodable {
-        var name: String
-        var description: String?
-        var value: String?
-        var required: Bool?
-        var location: Location
-    }
-    private struct Outline: Encodable {
-        var name: String?
-        var description: String?
-        var args: [Parameter]?
-        var secrets: [Parameter]?
-        var ssh: [Parameter]?
-        var sources: [Data]
-    }
-
-    // MARK: Answers
+    // MARK: Responses, in the JSON that BuildKit's clients read
 
     static func description() throws -> FrontendOutput {
-        let list = [
-            Description(
-                name: "frontend.outline", description: "List all parameters current build target supports",
-                opts: [.init(name: "target", description: "Target build stage")]),
-            Description(name: "frontend.targets", description: "List all targets current build supports"),
-            Description(name: "frontend.subrequests.describe", description: "List available subrequest types"),
+        let requests: [(Subrequest, String)] = [
+            (.outline, "List all parameters current build target supports"),
+            (.targets, "List all targets current build supports"), (.describe, "List available subrequest types"),
         ]
-        let rows = list.map { [$0.name.cutPrefix("frontend.") ?? $0.name, $0.version, $0.description] }
-        return output(try encode(list), text: TextTable.text([["NAME", "VERSION", "DESCRIPTION"]] + rows, gap: 1))
+        let list = requests.map { request, description in
+            JSONValue([
+                "name": request.rawValue, "version": version, "type": "rpc", "description": description,
+                "opts": request == .outline ? [JSONValue(["name": "target", "description": "Target build stage"])] : [],
+                "metadata": ["result.json", "result.txt"].map { JSONValue(["name": $0, "description": ""]) },
+            ])
+        }
+        let rows = requests.map { [$0.rawValue.cutPrefix("frontend.") ?? $0.rawValue, version, $1] }
+        return try output(list.json, text: table([["NAME", "VERSION", "DESCRIPTION"]] + rows, gap: 1))
     }
 
     static func targets(_ file: ParsedDockerfile, _ source: DockerfileSource) throws -> FrontendOutput {
-        let targets = file.stages.enumerated().map { number, stage in
-            Target(
-                name: stage.name.nonEmpty, isDefault: number == file.stages.count - 1 ? true : nil,
-                description: StageOutline.description(of: stage.name, in: stage.comments).nonEmpty,
-                base: stage.baseName,
-                platform: stage.platform.nonEmpty, location: Location([stage.lines]))
+        var targets: [JSONValue] = []
+        var rows = [["TARGET", "DESCRIPTION"]]
+        for (number, stage) in file.stages.enumerated() {
+            let isDefault = number == file.stages.count - 1
+            let description = StageOutline.description(of: stage.name, in: stage.comments)
+            targets.append(
+                JSONValue(omittingEmpty: [
+                    "name": stage.name, "default": isDefault, "description": description, "base": stage.baseName,
+                    "platform": stage.platform, "location": location([stage.lines]),
+                ]))
+            let names = [stage.name, isDefault ? "(default)" : ""].filter { !$0.isEmpty }
+            rows.append([names.joined(separator: " "), description])
         }
-        let list = TargetList(targets: targets, sources: [Data(source.bytes)])
-        let rows = targets.map { target in
-            let names = [target.name, target.isDefault == true ? "(default)" : nil].compactMap(\.self)
-            return [names.joined(separator: " "), target.description ?? ""]
-        }
-        return output(try encode(list), text: TextTable.text([["TARGET", "DESCRIPTION"]] + rows, gap: 1))
+        return try output(JSONValue(["targets": targets, "sources": [base64(source)]]), text: table(rows, gap: 1))
     }
 
-    /// The parameters of one target.
+    /// Lists the build arguments, secrets and SSH agents of one target.
     static func outline(
         _ outline: StageOutline, of name: String, comments: [String], _ source: DockerfileSource
     ) throws -> FrontendOutput {
@@ -138,49 +64,37 @@ enum Subrequest: String {
         let secrets = outline.secrets.sorted { $0.lines.start < $1.lines.start }
         let agents = outline.agents.sorted { $0.lines.start < $1.lines.start }
         let description = StageOutline.description(of: name, in: comments)
-        let form = Outline(
-            name: name.nonEmpty, description: description.nonEmpty,
-            args: arguments.isEmpty
-                ? nil
-                : arguments.map {
-                    Parameter(
-                        name: $0.name, description: $0.description.nonEmpty, value: $0.value.nonEmpty,
-                        location: Location([$0.lines]))
-                }, secrets: parameters(secrets), ssh: parameters(agents), sources: [Data(source.bytes)])
+        let json = JSONValue(omittingEmpty: [
+            "name": name, "description": description, "args": arguments.map(parameter),
+            "secrets": secrets.map(parameter), "ssh": agents.map(parameter), "sources": [base64(source)],
+        ])
         var text = ""
         if !name.isEmpty {
             let rows = [["TARGET:", name]] + (description.isEmpty ? [] : [["DESCRIPTION:", description]])
-            text += TextTable.text(rows, gap: 1) + "\n"
+            text += table(rows, gap: 1) + "\n"
         }
         if !arguments.isEmpty {
             let rows = arguments.map { [$0.name, $0.value, $0.description] }
-            text += TextTable.text([["BUILD ARG", "VALUE", "DESCRIPTION"]] + rows, gap: 3) + "\n"
+            text += table([["BUILD ARG", "VALUE", "DESCRIPTION"]] + rows, gap: 3) + "\n"
         }
         for (title, needs) in [("SECRET", secrets), ("SSH", agents)] where !needs.isEmpty {
             let rows = needs.map { [$0.name, $0.isRequired ? "true" : ""] }
-            text += TextTable.text([[title, "REQUIRED"]] + rows, gap: 3) + "\n"
+            text += table([[title, "REQUIRED"]] + rows, gap: 3) + "\n"
         }
-        return output(try encode(form), text: text)
-    }
-
-    private static func parameters(_ needs: [StageOutline.Need]) -> [Parameter]? {
-        guard !needs.isEmpty else { return nil }
-        return needs.map {
-            Parameter(name: $0.name, required: $0.isRequired ? true : nil, location: Location([$0.lines]))
-        }
+        return try output(json, text: text)
     }
 
     static func lint(
         _ violations: [Linter.Violation], failure: DockerfileError?, source: DockerfileSource
-    ) -> FrontendOutput {
+    ) throws -> FrontendOutput {
         let warnings = violations.map {
-            Warning(
-                ruleName: $0.rule.rawValue, description: $0.rule.detail, url: $0.rule.url, detail: $0.message,
-                location: Location($0.lines))
+            JSONValue([
+                "ruleName": $0.rule.rawValue, "description": $0.rule.detail, "url": $0.rule.url, "detail": $0.message,
+                "location": location($0.lines),
+            ])
         }
-        let report = LintReport(
-            warnings: warnings, sources: [Source(filename: source.filename, data: Data(source.bytes))],
-            buildError: failure.map { BuildError(message: $0.message, location: Location($0.lines)) })
+        let file = JSONValue(["filename": source.filename, "data": base64(source), "language": "Dockerfile"])
+        let buildError = failure.map { JSONValue(["message": $0.message, "location": location($0.lines)]) }
         var text = ""
         for violation in violations {
             let line = violation.lines.first?.start ?? 0
@@ -188,27 +102,48 @@ enum Subrequest: String {
             text += "\(source.filename):\(line)\n"
         }
         if let failure { text += "\nERROR: \(failure.message)\n" }
-        let fails = failure != nil || !violations.isEmpty
-        // Encoding fixed structures of texts and numbers does not fail; an empty report would be the honest rest.
-        var result = output((try? encode(report)) ?? [], text: text)
-        result.metadata["result.statuscode"] = Array((fails ? "1" : "0").utf8)
+        var result = try output(JSONValue(["warnings": warnings, "sources": [file], "buildError": buildError]), text: text)
+        result.metadata["result.statuscode"] = Array((failure != nil || !violations.isEmpty ? "1" : "0").utf8)
         return result
     }
 
-    private static func encode(_ value: some Encodable) throws -> [UInt8] {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]
-        return [UInt8](try encoder.encode(value))
+    private static func parameter(_ argument: StageOutline.Argument) -> JSONValue {
+        JSONValue(omittingEmpty: [
+            "name": argument.name, "description": argument.description, "value": argument.value,
+            "location": location([argument.lines]),
+        ])
     }
 
-    private static func output(_ json: [UInt8], text: String) -> FrontendOutput {
+    private static func parameter(_ need: StageOutline.Need) -> JSONValue {
+        JSONValue(["name": need.name, "required": need.isRequired ? true : nil, "location": location([need.lines])])
+    }
+
+    /// BuildKit writes one range per line.
+    private static func location(_ lines: [LineRange]) -> JSONValue {
+        let positions = lines.flatMap { $0.start...max($0.start, $0.end) }.map { JSONValue(["line": $0]) }
+        return JSONValue(["ranges": positions.map { JSONValue(["start": $0, "end": $0]) }])
+    }
+
+    private static func base64(_ source: DockerfileSource) -> String { Data(source.bytes).base64EncodedString() }
+
+    /// Aligns rows like Go's `tabwriter`: every cell but the last is padded to its column's width plus `gap`.
+    private static func table(_ rows: [[String]], gap: Int) -> String {
+        let widths = rows[0].indices.map { column in rows.map { $0[column].unicodeScalars.count }.max() ?? 0 }
+        return rows.map { row in
+            let padded = zip(row.dropLast(), widths).map { cell, width in
+                cell + String(repeating: " ", count: width + gap - cell.unicodeScalars.count)
+            }
+            return padded.joined() + (row.last ?? "") + "\n"
+        }.joined()
+    }
+
+    private static func output(_ json: JSONValue, text: String) throws -> FrontendOutput {
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]
         let metadata: [String: [UInt8]] = [
-            "result.json": json, "result.txt": Array(text.utf8), "version": Array("1.0.0".utf8),
+            "result.json": [UInt8](try encoder.encode(json)), "result.txt": Array(text.utf8),
+            "version": Array(version.utf8),
         ]
         return FrontendOutput(results: [], isMultiPlatform: false, metadata: metadata, warnings: [])
     }
-}
-
-extension String {
-    fileprivate var nonEmpty: String? { isEmpty ? nil : self }
 }

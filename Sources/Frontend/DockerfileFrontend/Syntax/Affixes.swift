@@ -1,3 +1,12 @@
+extension StringProtocol where SubSequence == Substring {
+    /// The text without leading and trailing white space.
+    var trimmed: Substring {
+        var rest = drop(while: \.isWhitespace)
+        while rest.last?.isWhitespace == true { rest.removeLast() }
+        return rest
+    }
+}
+
 extension String {
     /// The text after `prefix`; nil when it does not begin with it.
     func cutPrefix(_ prefix: String) -> String? { hasPrefix(prefix) ? String(dropFirst(prefix.count)) : nil }

@@ -14,8 +14,6 @@ package enum DockerfileLimits {
     package static let expansionBytesMax = 1 << 20
     /// Deepest nesting of `${a:-${b:-…}}`.
     package static let expansionDepthMax = 64
-    /// Most ports of one EXPOSE range: all there are.
-    package static let portRangeMax = 65_536
     /// Most platforms of one build.
     package static let platformsMax = 64
     /// Work of one pattern match in `${a#pattern}`, in steps.

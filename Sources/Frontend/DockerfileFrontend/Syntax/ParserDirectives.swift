@@ -44,13 +44,3 @@ struct ParserDirectives: Hashable, Sendable {
         return (name.lowercased(), String(value))
     }
 }
-
-extension StringProtocol where SubSequence == Substring {
-    /// Without blanks at both ends.
-    var trimmed: Substring {
-        var rest = self[...]
-        while let first = rest.first, first.isWhitespace { rest.removeFirst() }
-        while let last = rest.last, last.isWhitespace { rest.removeLast() }
-        return rest
-    }
-}

@@ -183,7 +183,7 @@ struct CacheExport: Sendable {
                 return CacheConfig.Result(layer: layers.count - 1, created: result.created)
             }
         }
-        return config.records.contains { !$0.results.isEmpty } ? try config.inlineRecords : nil
+        return config.records.contains { !$0.results.isEmpty } ? config.inlineRecords : nil
     }
 
     // MARK: The graph
