@@ -92,7 +92,7 @@ import Testing
                 mode: .get, blob: Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40),
                 offset: 77, repository: "registry.example:5000/team/image")),
         .refused("no"), .wantLogin(host: "registry.example"), .login(nil),
-        .login(ShareMessage.Login(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
+        .login(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
         .wantToken(RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
         .token(nil), .token(RegistryToken(text: "jwt", lifetimeSeconds: 300)),
         .askResolution("a/b:1", logins: [Digest.of([1]), Digest.of([2])]),

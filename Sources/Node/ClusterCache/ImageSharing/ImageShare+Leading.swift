@@ -204,8 +204,7 @@ extension ImageShare {
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many questions for logins") }
                 let login = hasClusterKey ? try await source.credentials.login(forHost: host) : nil
-                let answer = login.map { ShareMessage.Login(username: $0.username, secret: $0.secret) }
-                try await stream.send(ShareMessage.login(answer).proto)
+                try await stream.send(ShareMessage.login(login).proto)
             case .wantToken(let request):
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many requests for tokens") }

@@ -49,15 +49,8 @@ extension ImageShare {
         // The pull goes on when this requester goes away: others may follow it.
         async let led: Void = lead(flight, blob, plan, source)
         async let followed: Void = follow(flight, blob.digest, from: offset, stream)
-        let failure: (any Error)?
-        do {
-            try await led
-            failure = nil
-        } catch {
-            failure = error
-        }
+        do { try await led } catch { logger.debug("cannot get a blob for a peer", metadata: ["error": "\(error)"]) }
         try await followed
-        if let failure { logger.debug("cannot get a blob for a peer", metadata: ["error": "\(failure)"]) }
     }
 
     /// Whether a flight can be followed within the limit.
@@ -138,7 +131,7 @@ private struct RequesterCredentials: CredentialSource {
         guard case .login(let login) = try await reply(to: .wantLogin(host: host)) else {
             throw ShareError.malformed("no login when it was asked for one")
         }
-        return login.map { RegistryCredentials(username: $0.username, secret: $0.secret) }
+        return login
     }
 
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {

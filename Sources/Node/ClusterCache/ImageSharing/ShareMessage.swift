@@ -13,7 +13,7 @@ enum ShareMessage: Equatable {
     /// The answerer needs the requester's login for a registry host.
     case wantLogin(host: String)
     /// nil is anonymous.
-    case login(Login?)
+    case login(RegistryCredentials?)
     /// The answerer needs a token from the requester's client.
     case wantToken(RegistryTokenRequest)
     /// nil when the client provides none.
@@ -39,11 +39,6 @@ enum ShareMessage: Equatable {
         var offset: UInt64
         /// `HOST/REPOSITORY` that has the blob.
         var repository: String
-    }
-
-    struct Login: Equatable {
-        var username: String
-        var secret: String
     }
 
     static let shortTextBytesMax = 1024
@@ -93,7 +88,7 @@ enum ShareMessage: Equatable {
         case .refused(let why): self = .refused(try Self.text(why))
         case .credentialsHost(let host): self = .wantLogin(host: try Self.text(host))
         case .anonymous: self = .login(nil)
-        case .credentials(let login): self = .login(Login(username: login.username, secret: login.secret))
+        case .credentials(let login): self = .login(RegistryCredentials(username: login.username, secret: login.secret))
         case .tokenRequest(let request): self = .wantToken(PeerMessage.tokenRequest(request))
         case .noToken: self = .token(nil)
         case .token(let token):

@@ -12,8 +12,6 @@ internal import Telemetry
 /// Both sides of "export": a home node has a result pushed by the node that holds it.
 package struct PeerExportService: Sendable {
     private static let itemsMax = 64
-    /// Progress that may wait for a slow home node; older progress is dropped, as newer replaces it.
-    private static let eventsMax = 256
 
     package let runner: ExportRunner
     let dialer: any PeerDialer
@@ -22,37 +20,11 @@ package struct PeerExportService: Sendable {
     /// Exports for the home node that opened the stream, and stops when that ends it.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
+        let request = try Self.request(message, dialer)
         try await BuildScope.joining(message.build.id) {
-            try await serve(try Self.request(message, dialer), on: stream)
-        }
-    }
-
-    private func serve(_ request: ExportRunner.Request, on stream: any PeerStream) async throws {
-        let (events, continuation) = AsyncStream.makeStream(
-            of: Peerbuild_Peer_V1_ExportEvent.self, bufferingPolicy: .bufferingNewest(Self.eventsMax))
-        try await withThrowingTaskGroup(of: Peerbuild_Peer_V1_ExportEvent?.self) { group in
-            group.addTask {
-                defer { continuation.finish() }
-                return await result(of: request) { status in
-                    continuation.yield(.with { $0.progress = PeerMessage.progress(status) })
-                }
+            try await stream.respond { await result(of: request, progress: $0) } progress: { status in
+                .with { $0.progress = status }
             }
-            group.addTask {
-                for await event in events { try await stream.send(event) }
-                return nil
-            }
-            group.addTask {
-                while try await stream.receive() != nil {}
-                throw CancellationError()
-            }
-            // The export and the sender of its progress; the third waits for the home node's word.
-            var last: Peerbuild_Peer_V1_ExportEvent?
-            for _ in 0..<2 {
-                if let event = try await group.next(), let event { last = event }
-            }
-            if let last { try await stream.send(last) }
-            await stream.finish()
-            group.cancelAll()
         }
     }
 
@@ -201,5 +173,31 @@ extension PeerMessage {
                     }, isInlineOnly: message.inlineOnly, isCoreSBOM: message.coreSbom))
         }
         return drafts
+    }
+}
+
+extension PeerStream {
+    /// Runs `work`, sends its progress and then the event that it returns; cancels it if the peer ends the stream.
+    func respond<Event: Message & Sendable>(
+        with work: @escaping @Sendable (@escaping OperationContext.Progress) async -> Event,
+        progress: @escaping @Sendable (Peerbuild_Peer_V1_ExecuteEvent.Progress) -> Event
+    ) async throws {
+        // A slow coordinator loses the oldest progress. The result is the newest event, so it is never dropped.
+        let (events, continuation) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingNewest(256))
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                continuation.yield(await work { continuation.yield(progress(PeerMessage.progress($0))) })
+                continuation.finish()
+            }
+            group.addTask { for await event in events { try await self.send(event) } }
+            group.addTask {
+                while try await self.receive() != nil {}
+                throw CancellationError()
+            }
+            // Waits for the work and the sender. The third task only ends by throwing.
+            for _ in 0..<2 { try await group.next() }
+            await finish()
+            group.cancelAll()
+        }
     }
 }

@@ -45,22 +45,9 @@ package struct ExecutionService: Sendable {
         let link = RequesterConnection()
         // Without an operation it asks to join the run of the key.
         guard request.operation.isEmpty else {
-            var execution = try Self.execution(request, session)
-            execution.link = link
-            (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
-            execution.lineage = try PeerMessage.lineage(request.lineage)
-            execution.reads = try PeerMessage.lineage(request.reads)
-            execution.constraints = try PeerMessage.constraints(request.constraints)
-            execution.resetMounts = Set(request.resetMounts)
-            if request.movable {
-                execution.shunned = request.shunned.prefix(Self.shunnedMax).map { PeerID(rawValue: $0) }
-            }
-            if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
-            if !request.keyInBuild.isEmpty {
-                execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
-            }
+            let execution = try Self.execution(request, session, link)
             do {
-                return try await serve(stream, StepEventQueue(), link) { [execution] in
+                return try await serve(stream, StepEventQueue(), link) {
                     try await executor.executeInSpan(execution, $0)
                 }
             } catch is Evictions.Evicted where request.movable {
@@ -125,12 +112,12 @@ package struct ExecutionService: Sendable {
     }
 
     private static func execution(
-        _ request: Peerbuild_Peer_V1_ExecuteRequest, _ session: (any StepSession)?
+        _ request: Peerbuild_Peer_V1_ExecuteRequest, _ session: (any StepSession)?, _ link: RequesterConnection
     ) throws -> StepRequest {
         guard request.inputs.count <= inputsMax else { throw PeerCallError.malformed("\(request.inputs.count) inputs") }
         let operation = try Pb_Op(serializedBytes: request.operation)
         try OperationCheck.check(operation, inputs: request.inputs.count, name: request.name)
-        return StepRequest(
+        var execution = StepRequest(
             requester: try PeerMessage.requester(request.requester), build: PeerMessage.identity(request.build),
             coordinator: PeerID(rawValue: request.coordinator),
             operation: operation,
@@ -142,6 +129,20 @@ package struct ExecutionService: Sendable {
             ignoresCache: request.ignoresCache, priority: .peer,
             prefetch: try request.prefetch.prefix(prefetchMax).map(PeerMessage.prefetch),
             isDebuggable: request.debuggable)
+        execution.link = link
+        (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
+        execution.lineage = try PeerMessage.lineage(request.lineage)
+        execution.reads = try PeerMessage.lineage(request.reads)
+        execution.constraints = try PeerMessage.constraints(request.constraints)
+        execution.resetMounts = Set(request.resetMounts)
+        if request.movable {
+            execution.shunned = request.shunned.prefix(shunnedMax).map { PeerID(rawValue: $0) }
+        }
+        if request.hasOutlook { execution.outlook = PeerMessage.outlook(request.outlook) }
+        if !request.keyInBuild.isEmpty {
+            execution.keyInBuild = CacheKey(try PeerMessage.digest(request.keyInBuild))
+        }
+        return execution
     }
 
     private static func event(_ outcome: StepRequest.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
