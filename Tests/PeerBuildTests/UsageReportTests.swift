@@ -52,9 +52,10 @@ struct UsageReportTests {
 
     @Test func `JSON has a line for each node`() throws {
         let node = try #require(Self.report.0.nodes["a"])
-        #expect(node.json().hasPrefix(#"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
+        #expect(try node.json().hasPrefix(#"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
         let failed = try #require(Self.report.0.nodes["c"])
-        #expect(failed.json().contains(#""absence":"it is dead""#) && !failed.json().contains("error"))
+        let line = try failed.json()
+        #expect(line.contains(#""absence":"it is dead""#) && !line.contains("error"))
     }
 
     @Test func `both commands mean all nodes unless some are named`() throws {

@@ -40,7 +40,7 @@ final class PageLinks: Sendable {
         }
         let response: Peerbuild_Peer_V1_LiveResponse? = try? await dialer.call(
             .live, at: peer.id, Peerbuild_Peer_V1_LiveRequest.with { $0.address = true }, timeout: Self.answerLimit)
-        let address = response.flatMap { Self.address($0.address, isOnThisMachine: Self.isLoopback(peer.address.host)) }
+        let address = response.flatMap { Self.address($0.address, isOnThisMachine: peer.address.isLoopback) }
         neighbour.withLock { $0 = (peer.id, address, .now) }
         return address
     }
@@ -50,10 +50,6 @@ final class PageLinks: Sendable {
         guard text.utf8.count <= addressBytesMax, text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) }),
             let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()
         else { return nil }
-        return isOnThisMachine || !isLoopback(host) ? text : nil
-    }
-
-    private static func isLoopback(_ host: String) -> Bool {
-        host.hasPrefix("127.") || ["::1", "localhost"].contains(host)
+        return isOnThisMachine || !PeerAddress(host: host, port: 0).isLoopback ? text : nil
     }
 }

@@ -1,10 +1,11 @@
+internal import Daemon
 internal import Foundation
 internal import Logging
 internal import Telemetry
 
 /// The log of a node: standard error, as text or one JSON object a line.
 enum LogSetup {
-    static func logger(level: LogLevel, format: LogFormat) -> Logger {
+    static func logger(level: NodeConfiguration.Log.Level, format: NodeConfiguration.Log.Format) -> Logger {
         var logger = Logger(label: "peerbuild") { label in
             switch format {
             case .text:
@@ -47,10 +48,6 @@ private struct JSONLogHandler: LogHandler {
         fields["time"] = Date().formatted(.iso8601)
         fields["level"] = event.level.rawValue
         fields["msg"] = "\(event.message)"
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        guard var line = try? encoder.encode(fields) else { return }
-        line.append(UInt8(ascii: "\n"))
-        try? FileHandle.standardError.write(contentsOf: line)
+        if let line = try? fields.json() { Terminal.printError(line) }
     }
 }
