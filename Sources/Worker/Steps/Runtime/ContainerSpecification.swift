@@ -1,5 +1,6 @@
 internal import Files
 internal import GoFormats
+internal import Isolation
 internal import LLB
 
 /// What a container is: the source of the runtime's `config.json` (OCI runtime spec 1.0.2).

@@ -1,0 +1,68 @@
+internal import ArgumentParser
+internal import Client
+internal import GoFormats
+internal import Protos
+internal import Foundation
+
+/// `peerbuild explain`.
+struct ExplainCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "explain", abstract: "Show where each step of a build ran, and why")
+
+    @OptionGroup var node: NodeOptions
+    @Option(help: "Format the output") var format = OutputFormat.table
+    @Argument(help: "Reference of the build (default: the node's last build)") var build: String?
+
+    func run() async throws {
+        let (format, build) = (format, build)
+        let response = try await node.withNode { try await $0.explain(build) }
+        switch format {
+        case .json: Terminal.printResult(try response.jsonText())
+        case .table: Terminal.printResult(Self.table(response))
+        }
+    }
+
+    static func table(_ response: Peerbuild_V1_ExplainResponse, columns: Int = Terminal.resultColumns) -> String {
+        let rows = response.vertices.map { vertex in
+            [
+                vertex.node, vertex.outcome, String(format: "%.1fs", vertex.seconds),
+                ByteSize.format(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
+                ScreenText.cut(vertex.name, to: columns),
+                vertex.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " "),
+            ]
+        }
+        let executed = response.vertices.filter { $0.outcome == "executed" }
+        let attempts = executed.reduce(0) { $0 + Int($1.attempts) }
+        let amplification = executed.isEmpty ? 1 : Double(attempts) / Double(executed.count)
+        let kinds = [
+            ("shared", response.bytesDeduplicated), ("resumed", response.bytesResumed),
+            ("left out", response.bytesLeftOut),
+        ].map { "\($0.0) \(ByteSize.format(Int64(clamping: $0.1)))" }.joined(separator: ", ")
+        let saved = Int64(clamping: response.bytesDeduplicated &+ response.bytesResumed &+ response.bytesLeftOut)
+        let served = response.bytesServed.sorted { $0.key < $1.key }
+            .map { "\($0.key) \(ByteSize.format(Int64(clamping: $0.value)))" }.joined(separator: ", ")
+        let sums = """
+            executed \(response.executed), cached \(response.cached), \
+            moved \(ByteSize.format(Int64(clamping: response.bytesPulled)))\
+            \(served.isEmpty ? "" : " (served by \(served))"), \
+            early \(ByteSize.format(Int64(clamping: response.bytesPrefetched))), \
+            saved \(ByteSize.format(saved)) (\(kinds)), \
+            registries \(ByteSize.format(Int64(clamping: response.registryBytes))), \
+            amplification \(String(format: "%.2f", amplification))
+            """
+        let attemptsYield: TextTable.Yield = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
+        let table = TextTable.format(
+            ["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows,
+            yielding: [.below("CANDIDATES"), attemptsYield], columns: columns)
+        return ["build \(response.ref), home \(response.coordinator)", sums]
+            .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
+    }
+
+    /// Such as `a:0.3s(queue 0.2s, pull 1.2MB)`.
+    private static func candidate(_ candidate: Peerbuild_V1_Candidate) -> String {
+        let score = String(format: "%.1f", candidate.scoreSeconds)
+        let queue = String(format: "%.1f", candidate.queueDelaySeconds)
+        return
+            "\(candidate.node):\(score)s(queue \(queue)s, pull \(ByteSize.format(Int64(clamping: candidate.bytesToPull))))"
+    }
+}

@@ -1,0 +1,377 @@
+internal import Client
+internal import Foundation
+internal import OCI
+
+/// What flags and files of a command line ask a node to build.
+struct BuildPlan {
+    /// What standard input and the file system are to a plan, so that mapping flags needs neither.
+    struct World {
+        var environment: [String: String]
+        /// Reads standard input whole.
+        var standardInput: () throws -> [UInt8]
+        /// An empty directory of ours that lasts as long as the build.
+        var temporaryDirectory: () throws -> String
+        /// The downloaded Dockerfile, if `-f` is an HTTP or HTTPS URL.
+        var remoteDockerfile: [UInt8]?
+    }
+
+    static let defaultDockerfile = "Dockerfile"
+    /// Longest Dockerfile or archive that is taken from standard input.
+    static let standardInputBytesMax = 1 << 30
+
+    private(set) var request = BuildRequest()
+    /// Remarks for the user before the build.
+    private(set) var remarks: [String] = []
+
+    init(_ options: BuildOptions, _ world: World) throws {
+        request.attributes["filename"] = Self.defaultDockerfile
+        try addContext(options, world)
+        addDockerfileOptions(options, world)
+        request.attributes.merge(try options.resources.attributes()) { $1 }
+        remarks += options.ignored.warnings
+        try addArguments(options, world)
+        try addNetwork(options)
+        for text in options.buildContexts where !text.isEmpty { try addNamedContext(text) }
+        for text in options.secrets where !text.isEmpty { try addSecret(text, world) }
+        try addCache(options, world)
+        if let file = options.imageIDFile { try OutputPath.checkFile(file, flag: "--iidfile") }
+        if let file = options.metadataFile { try OutputPath.checkFile(file, flag: "--metadata-file") }
+        for (type, value) in try options.attestations { request.attributes["attest:" + type] = value }
+        // buildx checks the last one itself; `mode=delete` needs no permission here.
+        request.entitlements += options.allowed.filter { !$0.isEmpty && $0 != "buildx.local.delete" }
+        try checkValues(options)
+        try addPolicy(options, world)
+        try addAgents(options, world)
+        if let call = try options.frontendCall {
+            request.attributes.merge(call.attributes) { $1 }
+            request.isInternal = true
+        } else {
+            request.exporters = try OutputFlags(options).exporters
+            for exporter in request.exporters {
+                switch exporter.target {
+                case .file(let path): try OutputPath.checkFile(path, flag: "--output", createsParents: true)
+                case .directory(let path), .layout(let path): try OutputPath.checkDirectory(path, flag: "--output")
+                case .none, .standardOutput, .dockerEngine: continue
+                }
+            }
+            if request.exporters.isEmpty, options.outputs.isEmpty {
+                remarks.append(
+                    "no output is given, so the result stays in the build cache; see --output, --push, --load")
+            }
+        }
+    }
+
+    private mutating func addPolicy(_ options: BuildOptions, _ world: World) throws {
+        guard try Self.usesDefaultPolicy(options) else { return }
+        try refuseLocalPolicy()
+        // Only the node sees the files of a repository or archive.
+        if request.directories["dockerfile"] == nil { request.attributes["peerbuild.refuse-policy"] = "true" }
+        if BuildxSyntax.boolean(world.environment["BUILDX_DEFAULT_POLICY"] ?? "") == true {
+            remarks.append("BUILDX_DEFAULT_POLICY has no effect; policies need `docker buildx build`")
+        }
+    }
+
+    // MARK: Contexts
+
+    private mutating func addContext(_ options: BuildOptions, _ world: World) throws {
+        let isRemote = Self.isURL(options.context)
+        if options.context == "-" {
+            guard options.file != "-" else { throw BuildPlanError(usage: "context and Dockerfile can't both be -") }
+            try addStandardInput(try world.standardInput(), options, world)
+            return
+        }
+        if isRemote {
+            request.attributes["context"] = options.context
+        } else {
+            try Self.checkDirectory(options.context, "context")
+            request.directories["context"] = options.context
+            request.sharedKey = Self.sharedKey(options.context)
+        }
+        defer {
+            if isRemote, request.directories["dockerfile"] != nil { request.attributes["dockerfilekey"] = "dockerfile" }
+        }
+        switch options.file.flatMap({ $0.isEmpty ? nil : $0 }) {
+        case "-"?: try addDockerfile(try world.standardInput(), world)
+        case let file? where Self.isURL(file):
+            guard let bytes = world.remoteDockerfile else {
+                throw BuildPlanError(usage: "-f \(file): must be a path, -, or an HTTP or HTTPS URL")
+            }
+            try addDockerfile(bytes, world)
+        case let file? where isRemote && !file.hasPrefix("/"): request.attributes["filename"] = file
+        case let file?: try addDockerfile(at: file)
+        case nil where !isRemote: request.directories["dockerfile"] = options.context
+        case nil: break
+        }
+    }
+
+    private mutating func addDockerfile(at file: String) throws {
+        guard FileManager.default.fileExists(atPath: file) else {
+            throw BuildPlanError("Dockerfile \(file) does not exist (-f is relative to the current directory)")
+        }
+        let url = URL(fileURLWithPath: file)
+        request.directories["dockerfile"] = url.deletingLastPathComponent().path
+        request.attributes["filename"] = url.lastPathComponent
+    }
+
+    private mutating func addDockerfile(_ bytes: [UInt8], _ world: World) throws {
+        let directory = try world.temporaryDirectory()
+        try Data(bytes).write(to: URL(fileURLWithPath: directory + "/" + Self.defaultDockerfile))
+        request.directories["dockerfile"] = directory
+    }
+
+    /// Standard input is an archive of the context, or a Dockerfile without one.
+    private mutating func addStandardInput(_ bytes: [UInt8], _ options: BuildOptions, _ world: World) throws {
+        if Self.isArchive(bytes) {
+            let id = BuildRun.randomID()
+            request.uploads["/" + id] = bytes
+            request.attributes["context"] = "http://buildkit-session/" + id
+            if let dockerfile = world.remoteDockerfile {
+                try addDockerfile(dockerfile, world)
+                request.attributes["dockerfilekey"] = "dockerfile"
+            } else {
+                request.attributes["filename"] = options.file ?? Self.defaultDockerfile
+            }
+            return
+        }
+        try addDockerfile(bytes, world)
+        request.directories["context"] = try world.temporaryDirectory()
+    }
+
+    private mutating func addNamedContext(_ text: String) throws {
+        let (name, value) = try Self.pair(text, flag: "--build-context")
+        if value.hasPrefix("docker-image://") || Self.isURL(value) {
+            request.attributes["context:" + name] = value
+        } else if value.hasPrefix("oci-layout://") {
+            let layout = try ImageLayout(String(value.dropFirst("oci-layout://".count)))
+            let store = BuildRun.randomID()
+            request.layouts[store] = layout.directory
+            request.attributes["context:" + name] = "oci-layout://\(store):\(layout.tag)@\(layout.digest)"
+        } else {
+            try Self.checkDirectory(value, "--build-context \(name)")
+            let local = ["context", "dockerfile"].contains(name) ? "_" + name : name
+            request.attributes["context:" + name] = "local:" + local
+            request.directories[local] = value
+        }
+    }
+
+    // MARK: Frontend options
+
+    private mutating func addDockerfileOptions(_ options: BuildOptions, _ world: World) {
+        request.attributes["target"] = options.target
+        request.attributes["cgroup-parent"] = options.cgroupParent
+        var platforms = options.platforms.flatMap { $0.split(separator: ",") }
+            .map { $0.lowercased() == "local" ? Platform.host.description : String($0) }
+        if platforms.isEmpty, let standard = world.environment["DOCKER_DEFAULT_PLATFORM"], !standard.isEmpty {
+            platforms = [standard]
+        }
+        if !platforms.isEmpty { request.attributes["platform"] = platforms.joined(separator: ",") }
+        if options.noCache { request.attributes["no-cache"] = "" }
+        if !options.noCacheFilter.isEmpty {
+            request.attributes["no-cache"] = options.noCacheFilter.joined(separator: ",")
+        }
+        if options.pull { request.attributes["image-resolve-mode"] = "pull" }
+        if let size = options.sharedMemory { request.attributes["shm-size"] = String(size) }
+        if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
+        request.attributes["peerbuild.priority"] = options.priority
+        request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
+        if !options.constraints.isEmpty {
+            request.attributes["peerbuild.constraint"] = options.constraints.joined(separator: ",")
+        }
+        request.attributes["peerbuild.timeout"] = options.timeout
+    }
+
+    private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {
+        for text in options.buildArguments {
+            if text.contains("=") {
+                let (name, value) = try Self.pair(text, flag: "--build-arg")
+                request.attributes["build-arg:" + name] = value
+            } else if let value = world.environment[text] {
+                // Without a value the variable is passed on; an unset one leaves the Dockerfile's default.
+                request.attributes["build-arg:" + text] = value
+            }
+        }
+        let epoch = "SOURCE_DATE_EPOCH"
+        if request.attributes["build-arg:" + epoch] == nil, let value = world.environment[epoch], !value.isEmpty {
+            request.attributes["build-arg:" + epoch] = value
+        }
+        for text in options.labels {
+            let pair = text.contains("=") ? try Self.pair(text, flag: "--label") : (text, "")
+            request.attributes["label:" + pair.0] = pair.1
+        }
+    }
+
+    private mutating func addNetwork(_ options: BuildOptions) throws {
+        switch options.network {
+        case nil, "default"?, ""?: break
+        case "none"?: request.attributes["force-network-mode"] = "none"
+        case "host"?:
+            request.attributes["force-network-mode"] = "host"
+            request.entitlements.append("network.host")
+        case let other?: throw BuildPlanError(usage: "--network \(other): must be default, none or host")
+        }
+        var hosts: [String] = []
+        for text in options.addedHosts.flatMap({ $0.split(separator: ",") }) {
+            guard let split = text.firstIndex(of: "=") ?? text.firstIndex(of: ":") else {
+                throw BuildPlanError(usage: "--add-host \(text): must be HOST:IP")
+            }
+            let address = String(text[text.index(after: split)...]).filter { $0 != "[" && $0 != "]" }
+            hosts.append("\(text[..<split])=\(address)")
+        }
+        if !hosts.isEmpty { request.attributes["add-hosts"] = hosts.joined(separator: ",") }
+    }
+
+    // MARK: Secrets and agents
+
+    private mutating func addSecret(_ text: String, _ world: World) throws {
+        let fields = try CSVFields(text, flag: "--secret")
+        guard let id = fields["id"], !id.isEmpty else { throw BuildPlanError(usage: "--secret \(text): id is missing") }
+        for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
+            throw BuildPlanError(usage: "--secret \(text): \(field.key) is not a field of a secret")
+        }
+        let file = fields["src"] ?? fields["source"]
+        if let name = fields["env"] ?? (fields["type"] == "env" ? file ?? id : nil) {
+            request.secrets[id] = .environment(name)
+        } else if let file {
+            guard let secret = try? Self.secret(in: file) else {
+                throw BuildPlanError("--secret \(text): \(file) can't be read")
+            }
+            request.secrets[id] = secret
+        } else {
+            request.secrets[id] = world.environment[id] == nil ? .file(id) : .environment(id)
+        }
+    }
+
+    /// A regular file is read when a step asks for it; anything else, such as the pipe of `<(command)`, is read now.
+    private static func secret(in path: String) throws -> BuildRequest.SecretSource {
+        let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
+        defer { try? file.close() }
+        var status = stat()
+        if fstat(file.fileDescriptor, &status) == 0, status.st_mode & S_IFMT == S_IFREG { return .file(path) }
+        return .content([UInt8](try file.read(upToCount: BuildRequest.SecretSource.bytesMax + 1) ?? Data()))
+    }
+
+    private mutating func addAgents(_ options: BuildOptions, _ world: World) throws {
+        var agents = options.ssh.filter { !$0.isEmpty }
+        let isCloneBySSH = options.context.hasPrefix("git@") || options.context.hasPrefix("ssh://")
+        if agents.isEmpty, isCloneBySSH, world.environment["SSH_AUTH_SOCK"] != nil { agents = ["default"] }
+        for text in agents { try addAgent(text, world) }
+    }
+
+    private mutating func addAgent(_ text: String, _ world: World) throws {
+        let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
+        guard let socket = pair.count == 2 ? pair[1] : world.environment["SSH_AUTH_SOCK"], let id = pair.first else {
+            throw BuildPlanError("--ssh \(text): no SSH agent; start one with ssh-agent or give ID=SOCKET")
+        }
+        var status = stat()
+        let isSocket = stat(socket, &status) == 0 && status.st_mode & S_IFMT == S_IFSOCK
+        guard isSocket || pair.count == 2 else {
+            throw BuildPlanError("--ssh \(text): SSH_AUTH_SOCK=\(socket) is not a socket; start ssh-agent")
+        }
+        let keys = socket.split(separator: ",").map(String.init)
+        request.sshAgents[id] =
+            isSocket ? socket : try SSHKeyAgent.start(keys: keys, in: try world.temporaryDirectory())
+    }
+
+    // MARK: Cache
+
+    private mutating func addCache(_ options: BuildOptions, _ world: World) throws {
+        // Several images may share one flag.
+        for text in options.cacheFrom.flatMap({ $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }) {
+            var option = try Self.cacheOption(text, flag: "--cache-from", world)
+            if option.type == "local", option.attributes["digest"] == nil {
+                guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
+                    throw BuildPlanError(usage: "--cache-from \(text): src is missing; add src=DIRECTORY")
+                }
+                // The first run of a CI job has no cache yet.
+                do { option.attributes["digest"] = try cache.manifestDigest() } catch {
+                    remarks.append("--cache-from \(text) is skipped: \(error)")
+                    continue
+                }
+            }
+            request.cacheImports.append(option)
+        }
+        request.cacheExports = try options.cacheTo.filter { !$0.isEmpty }
+            .map { try Self.cacheOption($0, flag: "--cache-to", world) }
+        if BuildxSyntax.boolean(request.attributes["build-arg:BUILDKIT_INLINE_CACHE"] ?? "") == true,
+            !request.cacheExports.contains(where: { $0.type == "inline" })
+        {
+            request.cacheExports.append(.init(type: "inline", attributes: [:]))
+        }
+        for option in request.cacheExports where option.type == "local" {
+            if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: "--cache-to") }
+        }
+        guard !request.cacheImports.isEmpty else { return }
+        let imports = request.cacheImports.map { CacheImport(type: $0.type, attributes: $0.attributes) }
+        request.attributes["cache-imports"] = try imports.json()
+    }
+
+    /// Field names as BuildKit's JSON has them.
+    private struct CacheImport: Encodable {
+        let type: String
+        let attributes: [String: String]
+
+        enum CodingKeys: String, CodingKey {
+            case type = "Type"
+            case attributes = "Attrs"
+        }
+    }
+
+    private static func cacheOption(_ text: String, flag: String, _ world: World) throws -> BuildRequest.CacheOption {
+        guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
+        let fields = try CSVFields(text, flag: flag)
+        guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }
+        var attributes = fields.attributes(without: ["type"])
+        // Keys from the command line and a session token from the environment would not belong together.
+        if type != "s3" || attributes["access_key_id"] == nil {
+            for (name, variable) in cacheVariables[type] ?? [:] where attributes[name] == nil {
+                attributes[name] = world.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
+            }
+        }
+        return .init(type: type, attributes: attributes)
+    }
+
+    /// The environment variables that give a backend's attributes their defaults, as in buildx.
+    private static let cacheVariables = [
+        "gha": ["token": "ACTIONS_RUNTIME_TOKEN", "url": "ACTIONS_CACHE_URL", "url_v2": "ACTIONS_RESULTS_URL"],
+        "s3": [
+            "access_key_id": "AWS_ACCESS_KEY_ID", "secret_access_key": "AWS_SECRET_ACCESS_KEY",
+            "session_token": "AWS_SESSION_TOKEN",
+        ],
+    ]
+
+    // MARK: Texts
+
+    static func pair(_ text: String, flag: String) throws(BuildPlanError) -> (String, String) {
+        guard let equals = text.firstIndex(of: "="), equals > text.startIndex else {
+            throw BuildPlanError(usage: "\(flag) \(text): must be NAME=VALUE")
+        }
+        return (String(text[..<equals]), String(text[text.index(after: equals)...]))
+    }
+
+    static func isURL(_ text: String) -> Bool {
+        ["http://", "https://", "git://", "ssh://", "git@", "github.com/"].contains { text.hasPrefix($0) }
+    }
+
+    /// Whether the bytes begin like gzip, bzip2, xz or zstd data, or are a tar archive.
+    static func isArchive(_ bytes: [UInt8]) -> Bool {
+        if ArchiveCompression(startOf: bytes) != nil { return true }
+        return bytes.count >= 262 && bytes[257..<262].elementsEqual("ustar".utf8)
+    }
+
+    private static func checkDirectory(_ path: String, _ what: String) throws(BuildPlanError) {
+        var isDirectory: ObjCBool = false
+        guard FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) else {
+            throw BuildPlanError("\(what) \(path) does not exist; name a directory, such as . for the current one")
+        }
+        guard isDirectory.boolValue else {
+            throw BuildPlanError("\(what) \(path) is not a directory; name a directory, and a Dockerfile with -f")
+        }
+    }
+
+    /// Same for the same directory of the same machine, so that a node finds the tree of the last build.
+    private static func sharedKey(_ directory: String) -> String {
+        let path = URL(fileURLWithPath: directory).standardizedFileURL.path
+        let place = Digest.of(Array((ProcessInfo.processInfo.hostName + ":" + path).utf8))
+        return URL(fileURLWithPath: path).lastPathComponent + ":" + place.hex.prefix(16)
+    }
+}
