@@ -9,8 +9,6 @@ enum ProbeTiming {
     static let relaysSecond = 3
     /// A relay says nack after this long.
     static let relayPatience = 0.15
-    /// A probe that is to confirm what another saw connects at once.
-    static let connectFirst = 0.0
     /// A member that was heard this many periods ago needs no probe to clear it.
     static let heardLately = 0.4
     /// While too few have spoken, more confirmers are asked this often, in periods.

@@ -1,3 +1,4 @@
+import ArchiveFixtures
 internal import OCI
 internal import Testing
 

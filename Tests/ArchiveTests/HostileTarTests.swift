@@ -1,3 +1,4 @@
+import ArchiveFixtures
 internal import ClusterModel
 internal import Testing
 internal import Transfer

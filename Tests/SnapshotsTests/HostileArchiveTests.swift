@@ -1,4 +1,5 @@
 internal import Archive
+import ArchiveFixtures
 internal import ClusterModel
 internal import Testing
 internal import Transfer

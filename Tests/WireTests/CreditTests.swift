@@ -149,13 +149,7 @@ import Testing
         #expect(streams.fill().count == 905 * 16)
     }
 
-    @Test func `what is received is counted by priority, and what is sent without what waits`() throws {
-        var streams = StreamMultiplexer(isDialer: false)
-        _ = try streams.receive(RecordText.open(1, priority: 1))
-        _ = try streams.receive(messageText(10))
-        _ = try streams.receive(RecordText.open(3))
-        _ = try streams.receive(messageText(7, on: 3))
-        #expect(streams.receivedBytes == [.pull: 10, .control: 7])
+    @Test func `bulk frames use up the rate allowance, and control frames do not`() throws {
         var sender = StreamMultiplexer(isDialer: true)
         let id = try sender.open(service: "x", priority: .prefetch)
         _ = sender.send([UInt8](repeating: 1, count: 200_000), on: id)
@@ -163,8 +157,7 @@ import Testing
         let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
         var writer = FrameWriter(block.start, capacity: block.capacity)
         _ = sender.fill(&writer, bulkAllowance: &allowance)
-        let sent = try #require(sender.sentBytes[.prefetch])
-        #expect((60_000...65_536).contains(sent) && allowance == 1_000_000 - Int(sent))
+        #expect((60_000...65_536).contains(1_000_000 - allowance))
         // A frame may overdraw the allowance; nothing goes while it is used up.
         allowance = 1
         writer = FrameWriter(block.start, capacity: block.capacity)
@@ -178,7 +171,6 @@ import Testing
             _ = sender.fill(&writer, bulkAllowance: &none)
             #expect(none == used, "control costs nothing, bulk waits")
         }
-        #expect(sender.sentBytes[.control] == 2)
     }
 
     @Test func `frames are no longer than 64 KiB, and a small message goes between those of a long one`() throws {

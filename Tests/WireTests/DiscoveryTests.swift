@@ -144,7 +144,7 @@ import Testing
             [0xC0, 12, 0, 1, 0, 1], [0xC0, 14, 0xC0, 12, 0, 1, 0, 1], [1, 65, 0xC0, 12, 0, 1, 0, 1],
         ]
         for circle in circles {
-            #expect(throws: DNSMessage.Fault.self) {
+            #expect(throws: CodecError.self) {
                 _ = try DNSMessage(decoding: [0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0] + circle)
             }
         }

@@ -36,7 +36,7 @@ private struct Insider {
         transcript += reply
         func numbered(_ boot: UInt64) -> [UInt8] {
             var bytes = publicKey
-            bytes.append(number: boot)
+            bytes += boot.bigEndianBytes
             return bytes
         }
         let statement =

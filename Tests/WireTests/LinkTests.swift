@@ -31,9 +31,6 @@ import Wire
             }
             let reports = await left.links.linkReports()
             #expect(reports.allSatisfy { $0.cipher == cipher.description })
-            let echoed = reports.flatMap(\.sentByPriority.values).reduce(0, +)
-            let each = UInt64((0..<8).reduce(0) { $0 + ((1 << 20) >> ($1 % 5)) })
-            #expect(echoed == each * 6)
             let counters = await left.links.counters()
             #expect(counters.recordsOut > 0 && counters.recordsIn > 0 && counters.linksBroken == 0)
         }

@@ -73,7 +73,7 @@ struct RecordText {
 
     mutating func append(code: UInt8, stream: UInt32, length: Int, data: [UInt8]) {
         bytes.append(code)
-        bytes.append(number: stream)
+        bytes += stream.bigEndianBytes
         bytes += [UInt8(length >> 16 & 255), UInt8(length >> 8 & 255), UInt8(length & 255)] + data
     }
 

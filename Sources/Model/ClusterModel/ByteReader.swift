@@ -16,12 +16,12 @@ package struct ByteReader: Sendable {
     package static let hostBytesMax = 63
 
     private let bytes: [UInt8]
-    private var position: Int
+    package private(set) var position: Int
     private let end: Int
 
-    package init(_ bytes: [UInt8]) {
+    package init(_ bytes: [UInt8], from position: Int = 0) {
         self.bytes = bytes
-        position = 0
+        self.position = min(position, bytes.count)
         end = bytes.count
     }
 

@@ -19,7 +19,7 @@ package enum TarWriter {
     }
 
     /// The same for any type flag, also one that is no `TarEntry.Kind`.
-    static func header(_ entry: TarEntry, type: UInt8, marksUTF8: Bool = false) -> [UInt8] {
+    package static func header(_ entry: TarEntry, type: UInt8, marksUTF8: Bool = false) -> [UInt8] {
         var records: [(key: [UInt8], value: [UInt8])] = []
         func record(_ key: String, _ value: some Collection<UInt8>) { records.append((Array(key.utf8), Array(value))) }
         func needsRecord(_ name: [UInt8]) -> Bool {
@@ -85,7 +85,7 @@ package enum TarWriter {
     }
 
     /// "length key=value\n", the length counting its own digits.
-    static func record(_ key: [UInt8], _ value: [UInt8]) -> [UInt8] {
+    package static func record(_ key: [UInt8], _ value: [UInt8]) -> [UInt8] {
         let rest = key.count + value.count + 3
         var length = rest
         while String(length).utf8.count + rest != length { length = String(length).utf8.count + rest }

@@ -1,4 +1,5 @@
 package import ClusterKeys
+internal import ClusterModel
 
 /// A ring as bytes: what members exchange over sealed links, and what the root directory keeps with mode 0600.
 ///
@@ -18,19 +19,21 @@ extension KeyRing where Key == ClusterKey {
     }
 
     package func encoded() -> [UInt8] {
-        var bytes = Self.magic + mapKey + [UInt8(entries.count)]
-        bytes.reserveCapacity(Self.encodedBytesMax)
+        var writer = ByteWriter(capacity: Self.encodedBytesMax)
+        writer.append(contentsOf: Self.magic + mapKey + [UInt8(entries.count)])
         for entry in entries {
-            entry.key.secret.withBytes { bytes += UnsafeBufferPointer(start: $0, count: ClusterKey.byteCount) }
-            Self.append(entry.generation, to: &bytes)
-            Self.append(entry.retiredUntil ?? 0, to: &bytes)
+            entry.key.secret.withBytes {
+                writer.append(contentsOf: UnsafeBufferPointer(start: $0, count: ClusterKey.byteCount))
+            }
+            writer.append(entry.generation)
+            writer.append(entry.retiredUntil ?? 0)
         }
-        bytes.append(UInt8(removed.count))
+        writer.append(UInt8(removed.count))
         for rank in removed {
-            Self.append(rank.fingerprint.rawValue, to: &bytes)
-            Self.append(rank.generation, to: &bytes)
+            writer.append(rank.fingerprint.rawValue)
+            writer.append(rank.generation)
         }
-        return bytes
+        return writer.bytes
     }
 
     /// Reads `encoded()`; any other bytes give `KeyRingError.malformed`.
@@ -48,23 +51,18 @@ extension KeyRing where Key == ClusterKey {
         guard removedCount <= Self.removedMax, bytes.count == removedAt + 1 + removedCount * Self.rankBytes else {
             throw KeyRingError.malformed("\(removedCount) removed keys in \(bytes.count) bytes")
         }
-        let entries = try (0..<count).map { try Self.entry(bytes, at: fixed + 1 + $0 * Self.entryBytes) }
-        let removed = (0..<removedCount).map { index in
-            let start = removedAt + 1 + index * Self.rankBytes
-            return KeyRank(
-                fingerprint: KeyFingerprint(rawValue: Self.number(bytes, at: start)),
-                generation: Self.number(bytes, at: start + 8))
+        var reader = ByteReader(bytes, from: fixed + 1)
+        let entries = try (0..<count).map { _ in
+            let key = try ClusterKey(bytes: reader.read(count: ClusterKey.byteCount)[...])
+            let (generation, until) = (try reader.read(UInt64.self), try reader.read(UInt64.self))
+            return Entry(key: key, generation: generation, retiredUntil: until == 0 ? nil : until)
+        }
+        reader = ByteReader(bytes, from: removedAt + 1)
+        let removed = try (0..<removedCount).map { _ in
+            KeyRank(fingerprint: KeyFingerprint(rawValue: try reader.read()), generation: try reader.read())
         }
         try Self.check(entries, removed)
         self.init(entries: entries, removed: removed, mapKey: Array(bytes[Self.magic.count..<fixed]))
-    }
-
-    private static func entry(_ bytes: [UInt8], at start: Int) throws -> Entry {
-        let key = try ClusterKey(bytes: bytes[start..<start + ClusterKey.byteCount])
-        let until = number(bytes, at: start + ClusterKey.byteCount + 8)
-        return Entry(
-            key: key, generation: number(bytes, at: start + ClusterKey.byteCount),
-            retiredUntil: until == 0 ? nil : until)
     }
 
     private static func check(_ entries: [Entry], _ removed: [KeyRank]) throws {
@@ -82,16 +80,6 @@ extension KeyRing where Key == ClusterKey {
         let installed = entries.filter { !$0.isRetired }
         guard !installed.isEmpty, installed.count == 1 || !installed.contains(where: { names.contains($0.fingerprint) })
         else { throw KeyRingError.malformed("no key in service, or a removed one") }
-    }
-
-    private static func append(_ number: UInt64, to bytes: inout [UInt8]) {
-        for shift in stride(from: 56, through: 0, by: -8) {
-            bytes.append(UInt8(truncatingIfNeeded: number >> UInt64(shift)))
-        }
-    }
-
-    private static func number(_ bytes: [UInt8], at index: Int) -> UInt64 {
-        bytes[index..<index + 8].reduce(0) { $0 << 8 | UInt64($1) }
     }
 }
 

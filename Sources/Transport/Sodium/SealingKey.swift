@@ -17,11 +17,6 @@ package struct SealingKey: Sendable {
         self.secret = secret
     }
 
-    /// The key that follows this one; nobody can compute backwards.
-    package func next(label: [UInt8]) throws -> SealingKey {
-        SealingKey(try KeyedHash.derive(from: secret, label: label))
-    }
-
     /// Seals `buffer[range]` in place and writes the tag into the 16 bytes after it.
     ///
     /// The buffer must already be `tagBytes` longer than the range's end.

@@ -125,3 +125,8 @@ enum LinkFault: Error, Hashable, CustomStringConvertible {
         }
     }
 }
+
+extension FixedWidthInteger {
+    /// The number in network byte order.
+    var bigEndianBytes: [UInt8] { withUnsafeBytes(of: bigEndian) { Array($0) } }
+}

@@ -173,8 +173,7 @@ struct Handshake {
 
     /// Says who this node is, sealed and signed, and adds it to the transcript.
     private mutating func proof() throws -> [UInt8] {
-        var message = identity.publicKey
-        message.append(number: bootID)
+        var message = identity.publicKey + bootID.bigEndianBytes
         message += identity.sign(statement(of: role, publicKeyAndBoot: message))
         let plain = message.count
         message.append(contentsOf: repeatElement(0, count: SealingKey.tagBytes))

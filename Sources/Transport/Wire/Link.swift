@@ -71,8 +71,7 @@ final class Link {
         return LinkReport(
             peer: peer, address: address, isDialer: isDialer, cipher: algorithm.description,
             age: started.duration(to: now), openStreams: handles.count, sent: machine.sent,
-            received: machine.received, sentByPriority: machine.streams.sentBytes,
-            receivedByPriority: machine.streams.receivedBytes)
+            received: machine.received)
     }
 
     /// Which of two links between one pair of nodes both nodes keep: that which the smaller id dialed.

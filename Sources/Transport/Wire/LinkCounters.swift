@@ -6,15 +6,6 @@ package struct LinkCounters: Sendable, Hashable {
         package var bytesOut: UInt64 = 0
         package var streamsOpened: UInt64 = 0
         package var streamsAccepted: UInt64 = 0
-
-        package init(
-            bytesIn: UInt64 = 0, bytesOut: UInt64 = 0, streamsOpened: UInt64 = 0, streamsAccepted: UInt64 = 0
-        ) {
-            self.bytesIn = bytesIn
-            self.bytesOut = bytesOut
-            self.streamsOpened = streamsOpened
-            self.streamsAccepted = streamsAccepted
-        }
     }
 
     package var services: [String: Service] = [:]

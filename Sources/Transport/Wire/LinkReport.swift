@@ -22,7 +22,4 @@ package struct LinkReport: Sendable, Hashable {
     package var openStreams: Int
     package var sent: Direction
     package var received: Direction
-    /// Bytes of messages sent, by the priority of their stream.
-    package var sentByPriority: [StreamPriority: UInt64]
-    package var receivedByPriority: [StreamPriority: UInt64]
 }

@@ -76,7 +76,6 @@ extension StreamMultiplexer {
         let cost = data.count + WireLimits.frameCost
         guard cost <= stream.receiveCredit else { throw .violation("stream \(id) sent beyond its window") }
         stream.receiveCredit -= cost
-        receivedBytes[stream.priority, default: 0] += UInt64(data.count)
         guard !stream.isAbandoned, !stream.isReset else { return [] }
         if let promised = stream.partialRest {
             guard data.count + rest == promised else {

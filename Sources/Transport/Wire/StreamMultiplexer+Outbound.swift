@@ -19,7 +19,6 @@ extension StreamMultiplexer {
             appendFrame(of: &stream, id, to: &record)
             let sent = queued - stream.queuedBytes
             if priority.isBulk { bulkAllowance -= sent }
-            sentBytes[priority, default: 0] += UInt64(sent)
             if queued >= WireLimits.sendBufferBytes, stream.queuedBytes < WireLimits.sendBufferBytes {
                 events.append(.writable(stream: id))
             }
@@ -48,9 +47,7 @@ extension StreamMultiplexer {
             streams[id]?.owedCredit = 0
             streams[id]?.isCreditPending = false
             streams[id]?.receiveCredit += owed
-            var data: [UInt8] = []
-            data.append(number: UInt32(owed))
-            record.append(.credit, stream: id, data: data)
+            record.append(.credit, stream: id, data: UInt32(owed).bigEndianBytes)
         }
     }
 

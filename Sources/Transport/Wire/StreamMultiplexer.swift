@@ -52,9 +52,6 @@ struct StreamMultiplexer {
     var owedResets = 0
     /// What all streams hold for their readers.
     private(set) var held = 0
-    /// Bytes of messages that were framed and received.
-    var sentBytes: [StreamPriority: UInt64] = [:]
-    var receivedBytes: [StreamPriority: UInt64] = [:]
 
     init(isDialer: Bool) {
         ownParity = isDialer ? 1 : 0
@@ -150,9 +147,7 @@ struct StreamMultiplexer {
     }
 
     mutating func ping(_ payload: UInt64) {
-        var data: [UInt8] = []
-        data.append(number: payload)
-        enqueueControl(.ping, stream: 0, data: data)
+        enqueueControl(.ping, stream: 0, data: payload.bigEndianBytes)
     }
 
     mutating func goAway() { enqueueControl(.goAway, stream: 0) }

@@ -4,8 +4,6 @@ package import ClusterModel
 package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConvertible {
     /// The node's address cannot be used.
     case bind(address: PeerAddress, reason: String)
-    /// A `host:port` text that is none.
-    case malformedAddress(String)
     /// A name without addresses.
     case unresolved(name: String, reason: String)
     case unreachable(address: PeerAddress, reason: String)
@@ -41,8 +39,6 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
         switch self {
         case .bind(let address, let reason):
             "cannot use \(address) for peers: \(reason); choose another address or port with --bind"
-        case .malformedAddress(let text):
-            "\"\(text)\" is no peer address; write HOST:PORT, or [IPv6]:PORT"
         case .unresolved(let name, let reason):
             "no address for \(name): \(reason); check the name and the resolver"
         case .unreachable(let address, let reason):

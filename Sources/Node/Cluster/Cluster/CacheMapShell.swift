@@ -4,6 +4,7 @@ internal import Foundation
 package import Gossip
 package import Logging
 internal import Tasks
+internal import Wire
 
 /// Drives the cache map: records and datagrams of gossip, streams and a timer in, effects out.
 package actor CacheMapShell {
@@ -38,7 +39,7 @@ package actor CacheMapShell {
     private let origin: ContinuousClock.Instant
     private let loadChanged: @Sendable () async -> Void
     private var answerer: Answerer?
-    private var notices: MapNoticeLog
+    private var warnings = RateLimitedLog<String>()
     private let (outgoing, outgoingFeed) = AsyncStream.makeStream(
         of: Outgoing.self, bufferingPolicy: .bufferingOldest(outgoingMax))
 
@@ -55,7 +56,6 @@ package actor CacheMapShell {
         self.savePath = savePath
         self.origin = origin
         self.logger = logger
-        notices = MapNoticeLog(logger: logger)
         self.loadChanged = loadChanged
     }
 
@@ -266,7 +266,23 @@ package actor CacheMapShell {
         case .wake(let instant): wake(at: instant)
         case .asked(let request, let peer): answer(request, to: peer)
         case .answered(let answer, let peer): perform(questions.answered(answer, by: peer))
-        case .notice(let notice): notices.log(notice)
+        case .notice(let notice): log(notice)
+        }
+    }
+
+    private func log(_ notice: MapNotice) {
+        func log(_ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata) {
+            warnings.log(text, to: logger, level, text, metadata)
+        }
+        switch notice {
+        case .malformed(let peer, let error):
+            log(.warning, "dropped a malformed cache announcement", ["from": "\(peer)", "error": "\(error)"])
+        case .refused(let peer):
+            log(.warning, "refused a cache digest with missing or too many pages", ["from": "\(peer)"])
+        case .damaged(let peer):
+            log(.info, "fetching a cache digest again: it differs from its owner's", ["of": "\(peer)"])
+        case .unreliable(let peer):
+            log(.info, "fetching a cache digest again: its owner denied too many keys", ["of": "\(peer)"])
         }
     }
 

@@ -152,7 +152,7 @@ package struct LinkBeacon: Sendable {
 
     private mutating func receive(_ bytes: [UInt8], _ port: UInt16, at now: MonotonicInstant) {
         let message: DNSMessage
-        do throws(DNSMessage.Fault) { message = try DNSMessage(decoding: bytes) } catch {
+        do throws(CodecError) { message = try DNSMessage(decoding: bytes) } catch {
             malformed += 1
             return
         }

@@ -1,19 +1,20 @@
-package import ClusterModel
+internal import ClusterModel
+internal import Gossip
 
 /// The decoders of gossip for whoever tests them with bytes of any kind: what a message says, encoded again.
-package enum GossipDecoding {
+enum GossipDecoding {
     /// Decodes a datagram's records and encodes them again.
-    package static func reencoded(datagram bytes: [UInt8]) throws(CodecError) -> [UInt8] {
+    static func reencoded(datagram bytes: [UInt8]) throws(CodecError) -> [UInt8] {
         Codec.encode(try Codec.decode(bytes))
     }
 
     /// Decodes a whole member table and encodes it again.
-    package static func reencoded(state bytes: [UInt8]) throws(CodecError) -> [UInt8] {
+    static func reencoded(state bytes: [UInt8]) throws(CodecError) -> [UInt8] {
         try StateMessage(decoding: bytes).encoded()
     }
 
     /// Datagrams and state messages that a running member sent in `steps` steps of a conversation between two.
-    package static func samples(seed: UInt64, steps: Int) -> (datagrams: [[UInt8]], states: [[UInt8]]) {
+    static func samples(seed: UInt64, steps: Int) -> (datagrams: [[UInt8]], states: [[UInt8]]) {
         var datagrams: [[UInt8]] = []
         var states: [[UInt8]] = []
         let addresses = (0..<2).map { PeerAddress(host: $0 == 0 ? "10.0.0.1" : "fd00::2", port: 7_946) }

@@ -1,4 +1,5 @@
 internal import Archive
+internal import Snapshots
 package import Transfer
 
 /// The decoders of layer archives and packs for whoever tests them with bytes of any kind.

@@ -1,21 +1,22 @@
 internal import ClusterModel
 internal import Sodium
+internal import Wire
 
 /// The decoders of the peer plane for whoever tests them with bytes of any kind.
-package struct WireDecoding {
+struct WireDecoding {
     /// Datagram, hello, reply, proof and a record of frames as nodes with this ring send them.
-    package private(set) var datagrams: [[UInt8]] = []
-    package private(set) var hellos: [[UInt8]] = []
-    package private(set) var replies: [[UInt8]] = []
-    package private(set) var proofs: [[UInt8]] = []
-    package private(set) var records: [[UInt8]] = []
+    private(set) var datagrams: [[UInt8]] = []
+    private(set) var hellos: [[UInt8]] = []
+    private(set) var replies: [[UInt8]] = []
+    private(set) var proofs: [[UInt8]] = []
+    private(set) var records: [[UInt8]] = []
     private var seal: DatagramSeal
     /// Machines that wait for a hello, for a reply and for a proof; each input is given to a copy.
     private let listening: LinkMachine
     private let dialing: LinkMachine
     private let proving: LinkMachine
 
-    package init() throws {
+    init() throws {
         let ring = ClusterKeyRing(primary: try .generate(), others: [try .generate()])
         let identities = [try NodeIdentity.generate(), try NodeIdentity.generate()]
         seal = try DatagramSeal(keys: ring, clusterName: "fuzz", node: identities[1].id, bootID: 7)
@@ -61,32 +62,32 @@ package struct WireDecoding {
     }
 
     /// Opens a datagram; what opens has to be what was sealed.
-    package mutating func openDatagram(_ bytes: [UInt8]) -> Bool {
+    mutating func openDatagram(_ bytes: [UInt8]) -> Bool {
         var copy = bytes
         guard case .opened = seal.open(&copy, now: 0) else { return false }
         return true
     }
 
     /// Gives bytes to a listener that waits for a hello.
-    package func hello(_ bytes: [UInt8]) throws {
+    func hello(_ bytes: [UInt8]) throws {
         var listener = listening
         _ = try listener.receive(bytes)
     }
 
     /// Gives bytes to a dialer that waits for the listener's proof.
-    package func reply(_ bytes: [UInt8]) throws {
+    func reply(_ bytes: [UInt8]) throws {
         var dialer = dialing
         _ = try dialer.receive(bytes)
     }
 
     /// Gives bytes to a listener that waits for the dialer's proof.
-    package func proof(_ bytes: [UInt8]) throws {
+    func proof(_ bytes: [UInt8]) throws {
         var listener = proving
         _ = try listener.receive(bytes)
     }
 
     /// Gives an opened record to a fresh multiplexer and lets it answer.
-    package func frames(_ bytes: [UInt8]) throws {
+    func frames(_ bytes: [UInt8]) throws {
         var streams = StreamMultiplexer(isDialer: false)
         _ = try bytes.withUnsafeBytes { (raw: UnsafeRawBufferPointer) throws -> Int in try streams.receive(raw).count }
         withUnsafeTemporaryAllocation(of: UInt8.self, capacity: WireLimits.recordTextBytesMax) { memory in
