@@ -153,10 +153,10 @@ struct AntiEntropy: Sendable {
         let differing = own.indices.filter { own[$0] != hashes[$0] }
         guard !differing.isEmpty else { return }
         let records = differing.prefix(Self.bucketsByDatagramMax).map { index in
-            Record.bucket(
+            GossipRecord.bucket(
                 index: UInt16(index), of: UInt16(count), local.table.standings(inBucket: index, of: count))
         }
-        let fits = records.allSatisfy { Codec.encode($0).count <= local.configuration.datagramBytesMax }
+        let fits = records.allSatisfy { GossipCodec.encode($0).count <= local.configuration.datagramBytesMax }
         guard differing.count <= Self.bucketsByDatagramMax, fits else {
             return exchangeOnce(with: origin.id, at: now, as: &local)
         }
@@ -167,7 +167,7 @@ struct AntiEntropy: Sendable {
     func wanted(_ ids: [PeerID], by origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         guard local.stage == .running, local.table.knows(origin) else { return }
         let records = ids.prefix(Self.wantedMax).compactMap { id in
-            local.table[id].map { Record(telling: $0.member, by: local.id) }
+            local.table[id].map { GossipRecord(telling: $0.member, by: local.id) }
         }
         local.outbox.sendPacked(records, to: local.table.answerAddress(origin), at: now)
     }

@@ -10,7 +10,7 @@ enum Buckets {
     /// A power of two that fits both the table and the packet.
     static func count(members: Int, datagramBytesMax: Int) -> Int {
         var count = countMin
-        while count < countMax, count * membersAimed < members, count * 2 * 4 + Codec.frameBytesMax <= datagramBytesMax
+        while count < countMax, count * membersAimed < members, count * 2 * 4 + GossipCodec.frameBytesMax <= datagramBytesMax
         {
             count *= 2
         }
@@ -29,10 +29,10 @@ extension MemberTable {
     }
 
     /// All that is known of the members in one bucket, the down included, by id.
-    func standings(inBucket index: Int, of count: Int) -> [NodeCondition] {
+    func standings(inBucket index: Int, of count: Int) -> [MemberStatus] {
         ids.filter { Buckets.index(of: $0, count: count) == index }.sorted().compactMap { id in
             self[id].map {
-                NodeCondition(
+                MemberStatus(
                     id: id, bootID: $0.member.bootID, incarnation: $0.member.incarnation, state: $0.member.state)
             }
         }

@@ -10,7 +10,7 @@ extension FailureDetector {
     ) {
         guard accusation.subject != local.id else {
             // No news for all: a word to who asked is enough while it is private.
-            let clear = Record.clear(subject: local.id, bootID: local.bootID, incarnation: local.own.incarnation)
+            let clear = GossipRecord.clear(subject: local.id, bootID: local.bootID, incarnation: local.own.incarnation)
             return local.outbox.send([clear], to: origin.source)
         }
         guard let entry = local.table[accusation.subject], entry.member.bootID == accusation.bootID,
@@ -118,7 +118,7 @@ extension FailureDetector {
     // MARK: Claims
 
     /// Takes somebody's word that another member is suspect, dead or gone.
-    mutating func heard(_ claim: Claim, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func heard(_ claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode) {
         precondition(claim.subject != local.id, "\(claim.subject) hears of itself as of another")
         guard let entry = local.table[claim.subject], entry.member.bootID == claim.bootID else { return }
         switch claim.kind {
@@ -146,7 +146,7 @@ extension FailureDetector {
     /// members. The accused is asked at once. With `isVerdict` somebody has just decided, and a look of this node that
     /// fails suffices.
     mutating func challenge(
-        _ claim: Claim, isVerdict: Bool = false, at now: MonotonicInstant, as local: inout LocalNode
+        _ claim: MemberClaim, isVerdict: Bool = false, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         guard let entry = local.table[claim.subject], entry.member.bootID == claim.bootID, entry.member.isUp,
             claim.incarnation >= entry.member.incarnation
@@ -158,7 +158,7 @@ extension FailureDetector {
 
     /// All hear of a suspect; the accuser gives the verdict, the others wait for it.
     private mutating func suspect(
-        _ entry: MemberTable.Entry, by claim: Claim, at now: MonotonicInstant, as local: inout LocalNode
+        _ entry: MemberTable.Entry, by claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         if var known = local.table.suspicions[claim.subject], known.incarnation >= claim.incarnation {
             let isNews = !known.isPublic || !known.accusers.contains(claim.accuser) || known.evidence != claim.evidence

@@ -196,7 +196,7 @@ struct FailureDetector: Sendable {
         let isNew = !suspicion.isPublic
         suspicion.becomePublic(at: now)
         setSuspicion(suspicion, of: entry.member.id, as: &local)
-        let claim = Claim(
+        let claim = MemberClaim(
             kind: .suspect, subject: entry.member.id, bootID: entry.member.bootID,
             incarnation: entry.member.incarnation, accuser: local.id, evidence: suspicion.evidence,
             accusers: UInt8(clamping: suspicion.accusers.count))
@@ -272,14 +272,14 @@ struct FailureDetector: Sendable {
         precondition(
             suspicion.isOwn && deadline <= now,
             "\(id) is condemned \(deadline - now) early, after \(suspicion.accusers.count) accusers")
-        var claim = Claim(.dead, entry.member, by: local.id)
+        var claim = MemberClaim(.dead, entry.member, by: local.id)
         claim.evidence = suspicion.evidence
         takeDown(entry, by: claim, to: .dead, at: now, as: &local)
     }
 
     /// Takes a member for dead or gone, and tells all.
     mutating func takeDown(
-        _ before: MemberTable.Entry, by claim: Claim, to state: Member.State, at now: MonotonicInstant,
+        _ before: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant,
         as local: inout LocalNode
     ) {
         let member = local.table.takeDown(before, by: claim, to: state, at: now)

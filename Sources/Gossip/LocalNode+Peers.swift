@@ -33,23 +33,23 @@ extension LocalNode {
             mapRoot: mapRoots.own, load: ownLoad)
     }
 
-    var farewell: Claim {
-        Claim(kind: .left, subject: id, bootID: bootID, incarnation: own.incarnation, accuser: id)
+    var farewell: MemberClaim {
+        MemberClaim(kind: .left, subject: id, bootID: bootID, incarnation: own.incarnation, accuser: id)
     }
 
     /// What a member that is not simply alive should hear of itself.
-    private func standing(of member: Member) -> Claim? {
+    private func standing(of member: Member) -> MemberClaim? {
         switch member.state {
         case .alive, .left: nil
-        case .suspect: Claim(.suspect, member, by: id)
-        case .dead: Claim(.dead, member, by: id)
+        case .suspect: MemberClaim(.suspect, member, by: id)
+        case .dead: MemberClaim(.dead, member, by: id)
         }
     }
 
     /// Pings a member at the address that answered last, or with `attempt` at one behind it.
     mutating func sendPing(to entry: MemberTable.Entry, number: UInt32, attempt: Int = 0) {
         // The claim first: the answer then shows the refutation.
-        var records: [Record] = []
+        var records: [GossipRecord] = []
         if let claim = standing(of: entry.member) { records.append(.claim(claim)) }
         records.append(.ping(pulse(number)))
         records += roomForAnswers
@@ -60,12 +60,12 @@ extension LocalNode {
 
     /// Tells a dead member so and pings it: only the member itself can decide, by refuting.
     mutating func askTheDead(_ member: Member, at address: PeerAddress) {
-        outbox.send([.claim(Claim(.dead, member, by: id)), .ping(pulse(nextNumber()))], to: address, as: .repair)
+        outbox.send([.claim(MemberClaim(.dead, member, by: id)), .ping(pulse(nextNumber()))], to: address, as: .repair)
     }
 
     /// What a node sends beside its questions when its address is not the one that it advertises: nobody answers more
     /// bytes there than came.
-    var roomForAnswers: [Record] {
+    var roomForAnswers: [GossipRecord] {
         ownLoad.flags.contains(.addressDoubtful) ? [AliveRecord(own).refutation] : []
     }
 
@@ -74,7 +74,7 @@ extension LocalNode {
         guard let entry = table[origin.id], table.isExpected(origin) else {
             return outbox.send([shortAnswer(pulse.number, to: origin, bytes: bytes)], to: origin.source)
         }
-        var records: [Record] = []
+        var records: [GossipRecord] = []
         if let claim = standing(of: entry.member) { records.append(.claim(claim)) }
         records.append(.ack(incarnation: ownIncarnation, self.pulse(pulse.number), seenAt: nil))
         if stage == .leaving { records.append(.claim(farewell)) }
@@ -84,19 +84,19 @@ extension LocalNode {
     }
 
     /// The ack for an address that its sender does not advertise: alone, and no longer than the question.
-    private func shortAnswer(_ number: UInt32, to origin: Origin, bytes: Int) -> Record {
+    private func shortAnswer(_ number: UInt32, to origin: Origin, bytes: Int) -> GossipRecord {
         // Who doubts its address already need not be told again, and leaves room for an ack.
         let isDoubtful = table[origin.id]?.member.load.flags.contains(.addressDoubtful) ?? false
         let seenAt = table.knows(origin) && !isDoubtful ? origin.source : nil
-        let ack = Record.ack(incarnation: ownIncarnation, pulse(number), seenAt: seenAt)
-        if Codec.encode(ack).count <= bytes { return ack }
-        let echo = Record.echo(number: number, incarnation: ownIncarnation, seenAt: seenAt)
-        if Codec.encode(echo).count <= bytes { return echo }
+        let ack = GossipRecord.ack(incarnation: ownIncarnation, pulse(number), seenAt: seenAt)
+        if GossipCodec.encode(ack).count <= bytes { return ack }
+        let echo = GossipRecord.echo(number: number, incarnation: ownIncarnation, seenAt: seenAt)
+        if GossipCodec.encode(echo).count <= bytes { return echo }
         return .echo(number: number, incarnation: ownIncarnation, seenAt: nil)
     }
 
     /// This node's holdings, if the peer has not been sent them as they are now; counts them as sent.
-    private mutating func untoldHoldings(to peer: PeerID) -> Record? {
+    private mutating func untoldHoldings(to peer: PeerID) -> GossipRecord? {
         guard holdingsVersion > 0, let told = table[peer]?.holdingsTold, told != holdingsVersion else { return nil }
         table.holdingsTold(holdingsVersion, to: peer)
         return .holdings(own.holdings)
@@ -108,12 +108,12 @@ extension LocalNode {
     var publishBytesMax: Int {
         min(
             Membership.userRecordBytesMax,
-            configuration.datagramBytesMax - Codec.frameBytesMax - Membership.userRecordHeaderBytes)
+            configuration.datagramBytesMax - GossipCodec.frameBytesMax - Membership.userRecordHeaderBytes)
     }
 
     /// Longest record that `sendDirect` takes, in bytes.
     var directBytesMax: Int {
-        min(Membership.directRecordBytesMax, configuration.datagramBytesMax - Codec.frameBytesMax)
+        min(Membership.directRecordBytesMax, configuration.datagramBytesMax - GossipCodec.frameBytesMax)
     }
 
     mutating func publish(_ bytes: [UInt8], isUrgent: Bool, at now: MonotonicInstant) {

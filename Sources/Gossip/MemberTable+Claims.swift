@@ -61,7 +61,7 @@ extension MemberTable {
 
     /// Marks a member as dead or gone; an accusation of it ends.
     mutating func takeDown(
-        _ before: Entry, by claim: Claim, to state: Member.State, at now: MonotonicInstant
+        _ before: Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
     ) -> Member {
         precondition(state == .dead || state == .left, "\(claim.subject) is taken down to \(state)")
         var entry = before

@@ -11,16 +11,16 @@ extension Membership {
             return answerOldBoot(of: origin, known: known, bytes: bytes.count)
         }
         detector.heardFrom(origin, at: now, as: &local)
-        let records: [Record]
+        let records: [GossipRecord]
         do throws(CodecError) {
-            records = try Codec.decode(bytes)
+            records = try GossipCodec.decode(bytes)
         } catch {
             local.outbox.counters.dropped.malformed += 1
             local.outbox.effects.append(.notice(.malformed(from: origin.source, error)))
             return
         }
         var questions = 0
-        let questionsMax = local.table.isExpected(origin) ? Codec.questionsMax : Codec.questionsFromElsewhereMax
+        let questionsMax = local.table.isExpected(origin) ? GossipCodec.questionsMax : GossipCodec.questionsFromElsewhereMax
         for record in records {
             if record.isQuestion {
                 questions += 1
@@ -36,13 +36,13 @@ extension Membership {
     private mutating func answerOldBoot(of origin: Origin, known: UInt64, bytes: Int) {
         local.outbox.counters.dropped.oldBoot += 1
         // Alive behind a copy of itself, it hears nothing that is sent to its identity. Shorter than any ping.
-        guard bytes >= Codec.pingBytes else { return }
+        guard bytes >= GossipCodec.pingBytes else { return }
         let incarnation = local.table.incarnation(of: origin.id) ?? 0
         local.outbox.send([.clear(subject: origin.id, bootID: known, incarnation: incarnation)], to: origin.source)
     }
 
     /// `bytes` is the length of the datagram that the record came in.
-    private mutating func apply(_ record: Record, of bytes: Int, from origin: Origin, at now: MonotonicInstant) {
+    private mutating func apply(_ record: GossipRecord, of bytes: Int, from origin: Origin, at now: MonotonicInstant) {
         switch record {
         case .ping(let pulse): pingReceived(pulse, bytes: bytes, from: origin, at: now)
         case .ack(let incarnation, let pulse, let seenAt):
@@ -54,7 +54,7 @@ extension Membership {
             detector.answered(number, incarnation: incarnation, by: origin, at: now, as: &local)
             if let seenAt { local.wasSeen(at: seenAt, by: origin.id, now) }
         case .indirectProbe(let number, let subject):
-            guard local.table.isExpected(origin) || bytes >= Codec.vouchBytes else {
+            guard local.table.isExpected(origin) || bytes >= GossipCodec.vouchBytes else {
                 local.outbox.counters.dropped.relays += 1
                 return
             }

@@ -32,12 +32,12 @@ extension Membership {
         detector.refuted(member, incarnation: incarnation, at: now, as: &local)
     }
 
-    mutating func heard(_ claim: Claim, at now: MonotonicInstant) {
+    mutating func heard(_ claim: MemberClaim, at now: MonotonicInstant) {
         if claim.subject == local.id { accused(claim, at: now) } else { detector.heard(claim, at: now, as: &local) }
     }
 
     /// Another table says that a member which is up here is dead: the accused is asked.
-    mutating func challenge(_ claim: Claim, at now: MonotonicInstant) {
+    mutating func challenge(_ claim: MemberClaim, at now: MonotonicInstant) {
         if claim.subject == local.id {
             accused(claim, at: now)
         } else {
@@ -48,7 +48,7 @@ extension Membership {
     // MARK: This node
 
     /// Somebody says that this node is suspect, dead or gone.
-    private mutating func accused(_ claim: Claim, at now: MonotonicInstant) {
+    private mutating func accused(_ claim: MemberClaim, at now: MonotonicInstant) {
         guard claim.bootID <= local.bootID else { return }
         guard claim.bootID == local.bootID else { return local.announce(at: now) }
         guard local.stage == .running, claim.incarnation >= local.ownIncarnation else { return }
@@ -61,7 +61,7 @@ extension Membership {
     }
 
     /// What another table says of this node.
-    mutating func hearOfSelf(_ standing: NodeCondition, from origin: Origin, at now: MonotonicInstant) {
+    mutating func hearOfSelf(_ standing: MemberStatus, from origin: Origin, at now: MonotonicInstant) {
         guard standing.bootID == local.bootID else {
             // Only the whole record says where the other process is.
             if standing.bootID < local.bootID {

@@ -186,11 +186,11 @@ extension Membership {
 
     /// Compares one bucket with this node's own: asks for what is newer there, tells what is newer here.
     mutating func bucketReceived(
-        _ index: UInt16, of count: UInt16, _ standings: [NodeCondition], from origin: Origin, at now: MonotonicInstant
+        _ index: UInt16, of count: UInt16, _ standings: [MemberStatus], from origin: Origin, at now: MonotonicInstant
     ) {
         guard local.stage == .running, local.table.knows(origin), count & (count - 1) == 0 else { return }
         var wanted: [PeerID] = []
-        var news: [Record] = []
+        var news: [GossipRecord] = []
         var listed: Set<PeerID> = []
         var isByStream = false
         for standing in standings where Buckets.index(of: standing.id, count: Int(count)) == Int(index) {
@@ -206,16 +206,16 @@ extension Membership {
             switch standing.difference(from: known) {
             case .same: break
             case .newer: wanted.append(standing.id)
-            case .older: news.append(Record(telling: known, by: local.id))
+            case .older: news.append(GossipRecord(telling: known, by: local.id))
             case .otherBoot: isByStream = true
             case .deadHere: local.askTheDead(known, at: known.address)
-            case .deadThere: challenge(Claim(.dead, known, by: local.id), at: now)
-            case .leftThere: heard(Claim(.left, known, by: known.id), at: now)
+            case .deadThere: challenge(MemberClaim(.dead, known, by: local.id), at: now)
+            case .leftThere: heard(MemberClaim(.left, known, by: known.id), at: now)
             }
         }
         for mine in local.table.standings(inBucket: Int(index), of: Int(count)) where !listed.contains(mine.id) {
             if let member = local.table[mine.id]?.member, member.state != .dead {
-                news.append(Record(telling: member, by: local.id))
+                news.append(GossipRecord(telling: member, by: local.id))
             }
         }
         if !wanted.isEmpty { news.append(.want(Array(wanted.prefix(AntiEntropy.wantedMax)))) }

@@ -34,8 +34,8 @@ struct Outbox: Sendable {
     // MARK: Datagrams
 
     /// Sends the records in one datagram.
-    mutating func send(_ records: [Record], to address: PeerAddress, as use: Use = .probing) {
-        let framed = records.map { Codec.encode($0) }
+    mutating func send(_ records: [GossipRecord], to address: PeerAddress, as use: Use = .probing) {
+        let framed = records.map { GossipCodec.encode($0) }
         count(framed, as: use)
         sendFramed(framed, to: address)
     }
@@ -44,9 +44,9 @@ struct Outbox: Sendable {
     ///
     /// The token bucket is filled up first if `now` is given.
     mutating func send(
-        _ records: [Record], to address: PeerAddress, ridingAmong membersUp: Int, at now: MonotonicInstant? = nil
+        _ records: [GossipRecord], to address: PeerAddress, ridingAmong membersUp: Int, at now: MonotonicInstant? = nil
     ) {
-        var framed = records.map { Codec.encode($0) }
+        var framed = records.map { GossipCodec.encode($0) }
         count(framed, as: .probing)
         let used = framed.reduce(0) { $0 + $1.count }
         let news = dissemination.take(
@@ -58,11 +58,11 @@ struct Outbox: Sendable {
     /// Sends records that mend a table, in as few datagrams as hold them.
     ///
     /// What the token bucket holds back comes with the next comparison.
-    mutating func sendPacked(_ records: [Record], to address: PeerAddress, at now: MonotonicInstant) {
-        var batch: [Record] = []
+    mutating func sendPacked(_ records: [GossipRecord], to address: PeerAddress, at now: MonotonicInstant) {
+        var batch: [GossipRecord] = []
         var size = 0
         for record in records {
-            let bytes = Codec.encode(record).count
+            let bytes = GossipCodec.encode(record).count
             guard bytes <= datagramBytesMax else { continue }
             if size + bytes > datagramBytesMax {
                 guard dissemination.admits(size, at: now) else { return }
@@ -103,10 +103,10 @@ struct Outbox: Sendable {
     ///
     /// It takes the place of older news under the same key.
     mutating func gossip(
-        _ record: Record, as key: Dissemination.Key, pushing: Bool = true, delay: Duration = Dissemination.pushDelay,
+        _ record: GossipRecord, as key: Dissemination.Key, pushing: Bool = true, delay: Duration = Dissemination.pushDelay,
         at now: MonotonicInstant
     ) {
-        let bytes = Codec.encode(record)
+        let bytes = GossipCodec.encode(record)
         // A record of a member with larger packets does not fit ours; whoever has larger ones spreads it.
         guard bytes.count <= datagramBytesMax else {
             counters.dropped.tooLong += 1

@@ -30,7 +30,7 @@ struct Probe: Hashable, Sendable {
     /// Who is waiting for the outcome.
     var askers: [PeerID] = []
     /// Somebody's verdict, which this node would not take without a look of its own.
-    var verdict: Claim?
+    var verdict: MemberClaim?
     /// A datagram to the subject could not be sent: the next stage begins without waiting.
     var isHurried = false
 

@@ -75,7 +75,7 @@ struct Prober: Sendable {
     }
 
     /// Somebody's verdict on `subject`, which holds if a look that is under way fails.
-    mutating func expect(_ verdict: Claim, on subject: PeerID) {
+    mutating func expect(_ verdict: MemberClaim, on subject: PeerID) {
         guard let index = probes.firstIndex(where: { $0.subject == subject && $0.purpose != .scheduled }) else {
             return
         }

@@ -26,7 +26,7 @@ struct AliveRecord: Hashable, Sendable {
     }
 
     /// The same without metadata, for those who know it.
-    var refutation: Record { .refute(id, bootID: bootID, incarnation: incarnation) }
+    var refutation: GossipRecord { .refute(id, bootID: bootID, incarnation: incarnation) }
 
     init(from reader: inout ByteReader) throws(CodecError) {
         id = PeerID(rawValue: try reader.read())
@@ -37,7 +37,7 @@ struct AliveRecord: Hashable, Sendable {
 }
 
 /// Somebody's word about a member, for all to hear; for `left` the accuser is the member itself.
-struct Claim: Hashable, Sendable {
+struct MemberClaim: Hashable, Sendable {
     enum Kind: Hashable, Sendable { case suspect, dead, left }
 
     var kind: Kind
@@ -52,7 +52,7 @@ struct Claim: Hashable, Sendable {
     static let byteCount = 30
 }
 
-extension Claim {
+extension MemberClaim {
     init(_ kind: Kind, _ member: Member, by accuser: PeerID) {
         self.init(
             kind: kind, subject: member.id, bootID: member.bootID, incarnation: member.incarnation, accuser: accuser)
@@ -124,7 +124,7 @@ struct ProbePayload: Hashable, Sendable {
 }
 
 /// What one node knows of a member, in short.
-struct NodeCondition: Hashable, Sendable {
+struct MemberStatus: Hashable, Sendable {
     var id: PeerID
     var bootID: UInt64
     var incarnation: UInt32
@@ -133,7 +133,7 @@ struct NodeCondition: Hashable, Sendable {
     static let byteCount = 21
 }
 
-extension NodeCondition {
+extension MemberStatus {
     /// How another table's standing of a member differs from this table's.
     enum Difference: Hashable, Sendable {
         case same, newer, older
@@ -161,7 +161,7 @@ extension NodeCondition {
 }
 
 /// One record of a datagram.
-enum Record: Hashable, Sendable {
+enum GossipRecord: Hashable, Sendable {
     /// Whether it makes the receiver send something of its own.
     var isQuestion: Bool {
         switch self {
@@ -205,7 +205,7 @@ enum Record: Hashable, Sendable {
     case alive(AliveRecord)
     /// The subject is alive under a higher incarnation; its metadata is what it was.
     case refute(PeerID, bootID: UInt64, incarnation: UInt32)
-    case claim(Claim)
+    case claim(MemberClaim)
     /// Another's load, and how old it was when it left here.
     case load(PeerID, bootID: UInt64, LoadRecord, age: Duration)
     case user(UserRecord)
@@ -214,20 +214,20 @@ enum Record: Hashable, Sendable {
     /// Hashes over shares of the sender's table: a look for the difference of two tables.
     case buckets([UInt32])
     /// All that the sender knows in one of `of` buckets.
-    case bucket(index: UInt16, of: UInt16, [NodeCondition])
+    case bucket(index: UInt16, of: UInt16, [MemberStatus])
     /// Send the alive records of these.
     case want([PeerID])
     /// For the receiver alone.
     case direct([UInt8])
 }
 
-extension Record {
+extension GossipRecord {
     /// What brings another table to what this one says of a member.
     init(telling member: Member, by teller: PeerID) {
         switch member.state {
         case .alive, .suspect: self = .alive(AliveRecord(member))
-        case .dead: self = .claim(Claim(.dead, member, by: teller))
-        case .left: self = .claim(Claim(.left, member, by: member.id))
+        case .dead: self = .claim(MemberClaim(.dead, member, by: teller))
+        case .left: self = .claim(MemberClaim(.left, member, by: member.id))
         }
     }
 }

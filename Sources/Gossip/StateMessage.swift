@@ -53,7 +53,7 @@ struct StateMessage: Hashable, Sendable {
             bodies.append(body.bytes)
         }
         var writer = ByteWriter(capacity: total + 64)
-        writer.append(Codec.version)
+        writer.append(GossipCodec.version)
         writer.append(sender.rawValue)
         writer.append(bootID)
         writer.appendVarint(bodies.count)
@@ -64,7 +64,7 @@ struct StateMessage: Hashable, Sendable {
     init(decoding bytes: [UInt8]) throws(CodecError) {
         guard bytes.count <= Self.bytesMax else { throw .outOfRange(field: "state") }
         var reader = ByteReader(bytes)
-        guard try reader.read(UInt8.self) == Codec.version else { throw .invalid(field: "version") }
+        guard try reader.read(UInt8.self) == GossipCodec.version else { throw .invalid(field: "version") }
         sender = PeerID(rawValue: try reader.read())
         bootID = try reader.read()
         entries = []
@@ -93,8 +93,8 @@ extension StateMessage.Entry {
     }
 
     /// The entry as somebody's word about the member.
-    func claim(_ kind: Claim.Kind, by accuser: PeerID) -> Claim {
-        Claim(
+    func claim(_ kind: MemberClaim.Kind, by accuser: PeerID) -> MemberClaim {
+        MemberClaim(
             kind: kind, subject: alive.id, bootID: alive.bootID, incarnation: alive.incarnation, accuser: accuser)
     }
 }

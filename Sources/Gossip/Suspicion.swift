@@ -136,7 +136,7 @@ struct Suspicion: Hashable, Sendable {
     /// A verdict follows a suspicion that all have known for a while, on the same evidence, and the accused was not heard
     /// since.
     func expects(
-        _ verdict: Claim, heardAt: MonotonicInstant?, _ configuration: GossipConfiguration, at now: MonotonicInstant
+        _ verdict: MemberClaim, heardAt: MonotonicInstant?, _ configuration: GossipConfiguration, at now: MonotonicInstant
     ) -> Bool {
         guard let publicSince, (evidence == .accepted) == (verdict.evidence == .accepted) else { return false }
         let quiet = configuration.period * configuration.suspicionPeriodsMin

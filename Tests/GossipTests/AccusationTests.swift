@@ -14,9 +14,9 @@ struct AccusationTests {
             subject: PeerID(rawValue: subject), bootID: boot, incarnation: incarnation, evidence: evidence)
     }
 
-    private static func suspect(by accuser: UInt64, _ evidence: Suspicion.Evidence = .silence) -> Record {
+    private static func suspect(by accuser: UInt64, _ evidence: Suspicion.Evidence = .silence) -> GossipRecord {
         .claim(
-            Claim(
+            MemberClaim(
                 kind: .suspect, subject: two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: accuser),
                 evidence: evidence))
     }
@@ -73,7 +73,7 @@ struct AccusationTests {
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 1)], from: 4)
         bench.takeDown(
             try #require(bench.node.local.table[Self.two]),
-            by: Claim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
+            by: MemberClaim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
         for (incarnation, isConfirmed) in [(UInt32(0), false), (1, true), (2, true)] {
             let accusation = Self.accuse(2, incarnation: incarnation)
             let said = try records(bench.receive([.accuse(accusation)], from: 3), to: 3)
@@ -108,7 +108,7 @@ struct AccusationTests {
         var confirmed: [PeerAddress: [Accusation]] = [:]
         for (at, effect) in bench.run(for: .milliseconds(450)) {
             guard case .send(let bytes, let address) = effect else { continue }
-            for case .confirm(let accusation) in try Codec.decode(bytes) {
+            for case .confirm(let accusation) in try GossipCodec.decode(bytes) {
                 confirmed[address, default: []].append(accusation)
                 #expect(at - began == (outcome == .refused ? .milliseconds(250) : .milliseconds(450)))
             }
@@ -157,14 +157,14 @@ struct AccusationTests {
         #expect(bench.state(of: 2) == .dead && bench.node.counters.deaths == 1)
         var told: Set<Suspicion.Evidence> = []
         for case .send(let bytes, _) in bench.run(for: .milliseconds(20)).map(\.effect) {
-            for case .claim(let claim) in try Codec.decode(bytes) where claim.kind == .dead {
+            for case .claim(let claim) in try GossipCodec.decode(bytes) where claim.kind == .dead {
                 told.insert(claim.evidence)
             }
         }
         #expect(told == [.refused])
         // Whoever hears it takes it at once.
         var other = try Bench(peers: Array(2...8))
-        var claim = Claim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
         _ = other.receive([.claim(claim)], from: 3)
         #expect(other.state(of: 2) == .dead)
@@ -176,7 +176,7 @@ struct AccusationTests {
         var subject: PeerID?
         for (at, effect) in bench.run(for: .milliseconds(2_300)) {
             guard case .send(let bytes, let address) = effect else { continue }
-            for case .accuse(let accusation) in try Codec.decode(bytes) {
+            for case .accuse(let accusation) in try GossipCodec.decode(bytes) {
                 subject = subject ?? accusation.subject
                 if accusation.subject == subject { asked.append((at, address)) }
             }
@@ -284,7 +284,7 @@ struct AccusationTests {
             var bench = try Bench(peers: Array(2...8))
             bench.takeDown(
                 try #require(bench.node.local.table[Self.two]),
-                by: Claim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
+                by: MemberClaim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
             let boot: UInt64 = restarts ? 11 : 10
             _ = bench.receive([.alive(Bench.alive(2, boot: boot, incarnation: 1))], from: 3)
             #expect(bench.node.counters.returns == (restarts ? 0 : 1))

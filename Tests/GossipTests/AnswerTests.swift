@@ -8,7 +8,7 @@ struct AnswerTests {
     private static let two = PeerID(rawValue: 2)
     private static let elsewhere = Bench.address(99)
 
-    private static func ping(_ bench: Bench, hash: UInt64? = nil, mapRoot: UInt32 = 0) -> Record {
+    private static func ping(_ bench: Bench, hash: UInt64? = nil, mapRoot: UInt32 = 0) -> GossipRecord {
         .ping(
             ProbePayload(
                 number: 7, stateHash: hash ?? bench.node.stateHash, upCount: 3, mapRoot: mapRoot, load: LoadRecord()))
@@ -20,7 +20,7 @@ struct AnswerTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: Claim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
     // MARK: Signs of life
@@ -89,7 +89,7 @@ struct AnswerTests {
 
     @Test func `a boot that is not known yet asks as one from elsewhere, wherever it is`() throws {
         var bench = try Bench(peers: [2, 3])
-        let relay = Record.indirectProbe(number: 7, subject: PeerID(rawValue: 3))
+        let relay = GossipRecord.indirectProbe(number: 7, subject: PeerID(rawValue: 3))
         _ = bench.receive(Array(repeating: Self.ping(bench), count: 20), from: 2, boot: 11)
         #expect(bench.node.counters.dropped.questions == 19)
         _ = bench.receive([relay], from: 2, boot: 11)
@@ -103,7 +103,7 @@ struct AnswerTests {
     func `a relay from elsewhere answers no more than it was asked with`(bytes: Int, isRelayed: Bool) throws {
         for source in [Self.elsewhere, Bench.address(3)] {
             var bench = try Bench(peers: [2, 3])
-            var datagram = Codec.encode([.indirectProbe(number: 7, subject: Self.two)])
+            var datagram = GossipCodec.encode([.indirectProbe(number: 7, subject: Self.two)])
             datagram += [200, UInt8(bytes - datagram.count - 2)]
             datagram += [UInt8](repeating: 0, count: bytes - datagram.count)
             _ = bench.handle(.datagram(datagram, from: source, sender: PeerID(rawValue: 3), bootID: 10))
@@ -114,8 +114,8 @@ struct AnswerTests {
     /// What a ping of 32 bytes and so many more from elsewhere is answered with.
     @Test func `the answer to elsewhere is as long as the question allows`() throws {
         var bench = try Bench(peers: [2, 3])
-        func answer(_ more: Int, boot: UInt64 = 10, sender: UInt64 = 2) throws -> Record? {
-            var datagram = Codec.encode([Self.ping(bench)])
+        func answer(_ more: Int, boot: UInt64 = 10, sender: UInt64 = 2) throws -> GossipRecord? {
+            var datagram = GossipCodec.encode([Self.ping(bench)])
             if more >= 2 { datagram += [200, UInt8(more - 2)] + [UInt8](repeating: 0, count: more - 2) }
             let effects = bench.handle(
                 .datagram(datagram, from: Self.elsewhere, sender: PeerID(rawValue: sender), bootID: boot))
@@ -124,9 +124,9 @@ struct AnswerTests {
             return said.first
         }
         let pulse = bench.node.local.pulse(7)
-        let ack = Record.ack(incarnation: 0, pulse, seenAt: Self.elsewhere)
-        let length = Codec.encode(ack).count
-        let echo = Record.echo(number: 7, incarnation: 0, seenAt: Self.elsewhere)
+        let ack = GossipRecord.ack(incarnation: 0, pulse, seenAt: Self.elsewhere)
+        let length = GossipCodec.encode(ack).count
+        let echo = GossipRecord.echo(number: 7, incarnation: 0, seenAt: Self.elsewhere)
         #expect(try answer(length - 32) == ack && answer(length - 33) == echo && answer(0) == echo)
         // A stranger is not told where it was seen.
         #expect(try answer(40, sender: 77) == .ack(incarnation: 0, pulse, seenAt: nil))
@@ -144,10 +144,10 @@ struct AnswerTests {
         var bench = try Bench(peers: [2, 3])
         let long = PeerAddress(host: "fd00:1111:2222:3333:4444:5555:6666:7777", port: 65_535)
         let effects = bench.handle(
-            .datagram(Codec.encode([Self.ping(bench)]), from: long, sender: Self.two, bootID: 10))
-        let said = try effects.flatMap { effect -> [Record] in
+            .datagram(GossipCodec.encode([Self.ping(bench)]), from: long, sender: Self.two, bootID: 10))
+        let said = try effects.flatMap { effect -> [GossipRecord] in
             guard case .send(let bytes, long) = effect else { return [] }
-            return try Codec.decode(bytes)
+            return try GossipCodec.decode(bytes)
         }
         #expect(said == [.echo(number: 7, incarnation: 0, seenAt: nil)])
     }
@@ -156,7 +156,7 @@ struct AnswerTests {
 
     @Test func `a member hears what it is held for, whether it asks or is asked`() throws {
         for (state, kind) in [(Member.State.alive, nil), (.suspect, .suspect), (.dead, .dead), (.left, nil)]
-            as [(Member.State, Claim.Kind?)]
+            as [(Member.State, MemberClaim.Kind?)]
         {
             var bench = try Bench(peers: [2, 3])
             switch state {
@@ -184,7 +184,7 @@ struct AnswerTests {
                 .refute(Bench.id, bootID: 10, incarnation: 0)))
         bench.node.local.raiseIncarnation(above: 4, at: bench.now)
         settle(&bench)
-        let refutation = Record.refute(Bench.id, bootID: 10, incarnation: 5)
+        let refutation = GossipRecord.refute(Bench.id, bootID: 10, incarnation: 5)
         #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(refutation))
         #expect(try records(bench.receive([Self.ping(bench, hash: 1)], from: 2), to: 2).contains(refutation))
         #expect(
@@ -298,7 +298,7 @@ struct AnswerTests {
         let probing = bytes(bench.receive([.indirectProbe(number: 7, subject: PeerID(rawValue: 3))], from: 2))
         let repair = bytes(bench.receive([.want([PeerID(rawValue: 3)])], from: 2))
         let after = bench.node.report
-        #expect(direct == UInt64(Codec.encode([.direct([7, 7])]).count) && probing > 0 && repair > 0)
+        #expect(direct == UInt64(GossipCodec.encode([.direct([7, 7])]).count) && probing > 0 && repair > 0)
         #expect(after.sentBytes.direct - before.sentBytes.direct == direct)
         #expect(after.sentBytes.probing - before.sentBytes.probing == probing)
         #expect(after.sentBytes.repair - before.sentBytes.repair == repair)

@@ -25,7 +25,7 @@ extension Bench {
     mutating func judge(at now: MonotonicInstant) { node.detector.judge(at: now, as: &node.local) }
 
     mutating func takeDown(
-        _ entry: MemberTable.Entry, by claim: Claim, to state: Member.State, at now: MonotonicInstant
+        _ entry: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
     ) {
         node.detector.takeDown(entry, by: claim, to: state, at: now, as: &node.local)
     }

@@ -37,11 +37,11 @@ struct IdentityAndBoundsTests {
         }
 
         mutating func receive(
-            _ records: [Record], from peer: UInt64, boot: UInt64 = 10, source: PeerAddress? = nil
+            _ records: [GossipRecord], from peer: UInt64, boot: UInt64 = 10, source: PeerAddress? = nil
         ) -> [Membership.Effect] {
             handle(
                 .datagram(
-                    Codec.encode(records), from: source ?? Self.address(peer), sender: PeerID(rawValue: peer),
+                    GossipCodec.encode(records), from: source ?? Self.address(peer), sender: PeerID(rawValue: peer),
                     bootID: boot))
         }
 
@@ -53,21 +53,21 @@ struct IdentityAndBoundsTests {
         }
     }
 
-    private static func claim(_ kind: Claim.Kind, _ subject: UInt64, boot: UInt64, incarnation: UInt32) -> Record {
+    private static func claim(_ kind: MemberClaim.Kind, _ subject: UInt64, boot: UInt64, incarnation: UInt32) -> GossipRecord {
         .claim(
-            Claim(
+            MemberClaim(
                 kind: kind, subject: PeerID(rawValue: subject), bootID: boot, incarnation: incarnation,
                 accuser: PeerID(rawValue: 3)))
     }
 
-    private static func ping(_ node: Membership) -> Record {
+    private static func ping(_ node: Membership) -> GossipRecord {
         .ping(ProbePayload(number: 7, stateHash: node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
     }
 
-    private static func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [Record])] {
+    private static func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [GossipRecord])] {
         try effects.compactMap { effect in
             guard case .send(let bytes, let address) = effect else { return nil }
-            return (address, try Codec.decode(bytes))
+            return (address, try GossipCodec.decode(bytes))
         }
     }
 
@@ -113,15 +113,15 @@ struct IdentityAndBoundsTests {
     {
         var peers = try Peers([2, 3, 4])
         let elsewhere = PeerAddress(host: "192.0.2.7", port: 9)
-        let relay = Record.indirectProbe(number: 1, subject: PeerID(rawValue: 3))
+        let relay = GossipRecord.indirectProbe(number: 1, subject: PeerID(rawValue: 3))
         let subject = AliveRecord(try #require(peers.node.member(PeerID(rawValue: 3)))).bootID
-        let accuse = Record.accuse(
+        let accuse = GossipRecord.accuse(
             Accusation(subject: PeerID(rawValue: 1), bootID: subject, incarnation: 0, evidence: .silence))
         // 99 is no member: whatever it says its address is, nobody knows.
         for sender: UInt64 in [2, 99] {
             for question in [Self.ping(peers.node), relay, accuse] {
                 for count in [1, 8, 20] {
-                    let asked = Codec.encode(Array(repeating: question, count: count))
+                    let asked = GossipCodec.encode(Array(repeating: question, count: count))
                     var answers: [[UInt8]] = []
                     var effects = peers.handle(
                         .datagram(asked, from: elsewhere, sender: PeerID(rawValue: sender), bootID: 10))
@@ -161,7 +161,7 @@ struct IdentityAndBoundsTests {
         for _ in 0..<20 {
             let sent = peers.wake()
             for case .send(let bytes, _) in sent {
-                let hasPing = try Codec.decode(bytes).contains { if case .ping = $0 { true } else { false } }
+                let hasPing = try GossipCodec.decode(bytes).contains { if case .ping = $0 { true } else { false } }
                 if hasPing { pings += 1 }
                 #expect(!hasPing || bytes.count >= 54)
             }

@@ -38,7 +38,7 @@ struct LastLookTests {
     private func accusations(_ effects: [Membership.Effect]) throws -> Int {
         var count = 0
         for case .send(let bytes, _) in effects {
-            for case .accuse in try Codec.decode(bytes) { count += 1 }
+            for case .accuse in try GossipCodec.decode(bytes) { count += 1 }
         }
         return count
     }
@@ -101,7 +101,7 @@ struct LastLookTests {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 2)], from: 3)
         func died(_ incarnation: UInt32) -> Bool {
-            var claim = Claim(
+            var claim = MemberClaim(
                 kind: .dead, subject: Self.two, bootID: 10, incarnation: incarnation, accuser: PeerID(rawValue: 3))
             claim.evidence = .refused
             _ = bench.receive([.claim(claim)], from: 3)
@@ -116,9 +116,9 @@ struct LastLookTests {
     ) throws {
         var bench = try Bench(peers: Array(2...8))
         _ = bench.run(for: .seconds(1))
-        func claim(_ kind: Claim.Kind, _ evidence: Suspicion.Evidence) -> Record {
+        func claim(_ kind: MemberClaim.Kind, _ evidence: Suspicion.Evidence) -> GossipRecord {
             .claim(
-                Claim(
+                MemberClaim(
                     kind: kind, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3),
                     evidence: evidence))
         }
@@ -135,9 +135,9 @@ struct LastLookTests {
         var bench = try Bench(peers: [2, 3])
         bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
         _ = bench.receive([.alive(Bench.alive(2, boot: 11))], from: 3)
-        var said: [Record] = []
+        var said: [GossipRecord] = []
         for case .send(let bytes, _) in bench.run(for: .milliseconds(200)).map(\.effect) {
-            said += try Codec.decode(bytes)
+            said += try GossipCodec.decode(bytes)
         }
         #expect(said.contains(.alive(Bench.alive(2, boot: 11))))
     }

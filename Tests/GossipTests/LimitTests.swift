@@ -7,7 +7,7 @@ import Testing
 struct LimitTests {
     private static func id(_ number: UInt64) -> PeerID { PeerID(rawValue: number) }
 
-    private func isRead(_ records: [Record]) -> Bool { (try? Codec.decode(Codec.encode(records))) == records }
+    private func isRead(_ records: [GossipRecord]) -> Bool { (try? GossipCodec.decode(GossipCodec.encode(records))) == records }
 
     @Test func `a datagram has up to 128 records`() {
         #expect(isRead(Array(repeating: .nack(number: 1), count: 128)))
@@ -15,7 +15,7 @@ struct LimitTests {
     }
 
     @Test func `user records of 1 to 1000 bytes and direct ones of 1 to 1400 are read`() {
-        func user(_ count: Int) -> Record {
+        func user(_ count: Int) -> GossipRecord {
             .user(
                 UserRecord(
                     origin: Self.id(1), bootID: 2, sequence: 3, bytes: [UInt8](repeating: 7, count: count)))
@@ -36,8 +36,8 @@ struct LimitTests {
     }
 
     @Test func `a load record of more than eleven minutes looks no younger than that`() throws {
-        let record = Record.load(Self.id(1), bootID: 1, LoadRecord(), age: .seconds(700))
-        let read = try Codec.decode(Codec.encode([record]))
+        let record = GossipRecord.load(Self.id(1), bootID: 1, LoadRecord(), age: .seconds(700))
+        let read = try GossipCodec.decode(GossipCodec.encode([record]))
         #expect(read == [.load(Self.id(1), bootID: 1, LoadRecord(), age: .milliseconds(655_350))])
         var member = Member(
             id: Self.id(1), bootID: 1, incarnation: 0, state: .alive, metadata: CodecTests.metadata, load: LoadRecord())

@@ -33,10 +33,10 @@ struct Bench {
     }
 
     static func claim(
-        _ kind: Claim.Kind, _ subject: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, by accuser: UInt64 = 99
-    ) -> Record {
+        _ kind: MemberClaim.Kind, _ subject: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, by accuser: UInt64 = 99
+    ) -> GossipRecord {
         .claim(
-            Claim(
+            MemberClaim(
                 kind: kind, subject: PeerID(rawValue: subject), bootID: boot, incarnation: incarnation,
                 accuser: PeerID(rawValue: accuser)))
     }
@@ -48,11 +48,11 @@ struct Bench {
     }
 
     mutating func receive(
-        _ records: [Record], from peer: UInt64, boot: UInt64 = 10, source: PeerAddress? = nil
+        _ records: [GossipRecord], from peer: UInt64, boot: UInt64 = 10, source: PeerAddress? = nil
     ) -> [Membership.Effect] {
         handle(
             .datagram(
-                Codec.encode(records), from: source ?? Self.address(peer), sender: PeerID(rawValue: peer),
+                GossipCodec.encode(records), from: source ?? Self.address(peer), sender: PeerID(rawValue: peer),
                 bootID: boot))
     }
 
@@ -73,10 +73,10 @@ struct Bench {
 }
 
 /// The records that went to `peer`.
-func records(_ effects: [Membership.Effect], to peer: UInt64) throws -> [Record] {
-    try effects.flatMap { effect -> [Record] in
+func records(_ effects: [Membership.Effect], to peer: UInt64) throws -> [GossipRecord] {
+    try effects.flatMap { effect -> [GossipRecord] in
         guard case .send(let bytes, Bench.address(peer)) = effect else { return [] }
-        return try Codec.decode(bytes)
+        return try GossipCodec.decode(bytes)
     }
 }
 
@@ -116,7 +116,7 @@ struct MembershipTests {
 
     @Test func `a ping is answered to its source under its number, once`() throws {
         var bench = try Bench(peers: [2])
-        let ping = Record.ping(
+        let ping = GossipRecord.ping(
             ProbePayload(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
         let answer = try records(bench.receive([ping], from: 2), to: 2)
         let acks = answer.filter { if case .ack(0, let pulse, nil) = $0 { pulse.number == 77 } else { false } }
@@ -125,9 +125,9 @@ struct MembershipTests {
 
     @Test func `a datagram full of questions causes a bounded number of answers`() throws {
         var bench = try Bench(peers: [2, 3])
-        let flood = Array(repeating: Record.indirectProbe(number: 1, subject: PeerID(rawValue: 3)), count: 60)
+        let flood = Array(repeating: GossipRecord.indirectProbe(number: 1, subject: PeerID(rawValue: 3)), count: 60)
         let sends = bench.receive(flood, from: 2).filter { if case .send = $0 { true } else { false } }
-        #expect(sends.count == Codec.questionsMax)
+        #expect(sends.count == GossipCodec.questionsMax)
     }
 
     @Test func `a silent member is pinged 3 times, probed through 4 relays and a connection, and accused in private`()
@@ -143,7 +143,7 @@ struct MembershipTests {
             if case .connect(_, _, let peer, _) = effect, peer.rawValue == target { seen.connections += 1 }
             guard case .send(let bytes, let address) = effect else { continue }
             let peer = try #require((2...7).first { Bench.address($0) == address })
-            for record in try Codec.decode(bytes) {
+            for record in try GossipCodec.decode(bytes) {
                 if case .ping = record, target == nil { (target, began) = (peer, at) }
                 if case .ping = record, peer == target { seen.pings += 1 }
                 if case .indirectProbe(_, let subject) = record, subject.rawValue == target { seen.relays.insert(peer) }
@@ -170,7 +170,7 @@ struct MembershipTests {
                 guard case .send(let bytes, let address) = effect,
                     let relay = [2, 3].first(where: { Bench.address($0) == address })
                 else { continue }
-                for case .indirectProbe(let number, _) in try Codec.decode(bytes) {
+                for case .indirectProbe(let number, _) in try GossipCodec.decode(bytes) {
                     _ = bench.receive([.vouch(number: number, bootID: 10, incarnation: 0)], from: relay)
                 }
             }
@@ -178,8 +178,8 @@ struct MembershipTests {
         #expect(reports.isEmpty)
     }
 
-    @Test(arguments: [Claim.Kind.suspect, .dead])
-    func `an accused node raises its incarnation and says so`(kind: Claim.Kind) throws {
+    @Test(arguments: [MemberClaim.Kind.suspect, .dead])
+    func `an accused node raises its incarnation and says so`(kind: MemberClaim.Kind) throws {
         var bench = try Bench(peers: [2])
         _ = bench.receive([Bench.claim(kind, 1, incarnation: 4)], from: 2)
         #expect(bench.node.own.incarnation == 5)
@@ -216,7 +216,7 @@ struct MembershipTests {
         (.suspect, Bench.claim(.dead, 2, boot: 9, incarnation: 9), .suspect),
     ])
     func `records change states by incarnation and boot`(
-        before: Member.State, record: Record, after: Member.State
+        before: Member.State, record: GossipRecord, after: Member.State
     ) throws {
         var bench = try Bench(peers: [3])
         _ = bench.receive([.alive(Bench.alive(2, incarnation: 1))], from: 3)
@@ -271,8 +271,8 @@ struct MembershipTests {
 
     @Test func `a user record is delivered once and only from a known member`() throws {
         var bench = try Bench(peers: [2, 3])
-        let record = Record.user(UserRecord(origin: PeerID(rawValue: 2), bootID: 10, sequence: 1, bytes: [7]))
-        let stranger = Record.user(UserRecord(origin: PeerID(rawValue: 8), bootID: 10, sequence: 1, bytes: [7]))
+        let record = GossipRecord.user(UserRecord(origin: PeerID(rawValue: 2), bootID: 10, sequence: 1, bytes: [7]))
+        let stranger = GossipRecord.user(UserRecord(origin: PeerID(rawValue: 8), bootID: 10, sequence: 1, bytes: [7]))
         let deliver = Membership.Effect.deliver([7], from: PeerID(rawValue: 2))
         #expect(
             bench.receive([record, stranger], from: 3).filter { if case .deliver = $0 { true } else { false } } == [

@@ -20,10 +20,10 @@ struct MergeTests {
         StateMessage(sender: sender, bootID: 10, entries: entries).encoded()
     }
 
-    private func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [Record])] {
+    private func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [GossipRecord])] {
         try effects.compactMap { effect in
             guard case .send(let bytes, let address) = effect else { return nil }
-            return (address, try Codec.decode(bytes))
+            return (address, try GossipCodec.decode(bytes))
         }
     }
 
@@ -42,7 +42,7 @@ struct MergeTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: Claim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
     // MARK: Merging

@@ -146,7 +146,7 @@ struct OwnWordTests {
             var pushes: [Int64] = []
             for (at, effect) in bench.run(for: .milliseconds(600)) {
                 guard case .send(let bytes, _) = effect else { continue }
-                let hasRecord = try Codec.decode(bytes).contains { if case .user = $0 { true } else { false } }
+                let hasRecord = try GossipCodec.decode(bytes).contains { if case .user = $0 { true } else { false } }
                 if hasRecord { pushes.append((at - began).nanoseconds / 1_000_000) }
             }
             #expect(pushes == expected.flatMap { [$0, $0] }, "to two members each time")

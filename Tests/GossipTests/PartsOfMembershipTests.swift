@@ -16,14 +16,14 @@ struct PartsOfMembershipTests {
             (.alive, 11, 0, .dead, .otherBoot), (.dead, 11, 0, .alive, .otherBoot), (.dead, 10, 1, .alive, .deadHere),
             (.dead, 10, 2, .suspect, .deadHere), (.dead, 10, 2, .dead, .same), (.alive, 10, 2, .dead, .deadThere),
             (.dead, 10, 2, .left, .leftThere), (.left, 10, 2, .dead, .older), (.left, 10, 2, .left, .same),
-        ] as [(Member.State, UInt64, UInt32, Member.State, NodeCondition.Difference)])
+        ] as [(Member.State, UInt64, UInt32, Member.State, MemberStatus.Difference)])
     func `two tables differ in a member by its boot, its incarnation, and then by its state`(
-        here: Member.State, boot: UInt64, incarnation: UInt32, there: Member.State, expected: NodeCondition.Difference
+        here: Member.State, boot: UInt64, incarnation: UInt32, there: Member.State, expected: MemberStatus.Difference
     ) {
         let known = Member(
             id: Self.two, bootID: 10, incarnation: 2, state: here, metadata: Bench.alive(2).metadata,
             load: LoadRecord())
-        let standing = NodeCondition(id: Self.two, bootID: boot, incarnation: incarnation, state: there)
+        let standing = MemberStatus(id: Self.two, bootID: boot, incarnation: incarnation, state: there)
         #expect(standing.difference(from: known) == expected)
     }
 

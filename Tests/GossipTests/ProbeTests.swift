@@ -48,7 +48,7 @@ struct ProbeTests {
             let effects = advance(&bench, wait)
             var asked: [PeerAddress] = []
             for case .send(let bytes, let address) in effects {
-                for record in try Codec.decode(bytes) {
+                for record in try GossipCodec.decode(bytes) {
                     if case .ping = record { pinged.append(address) }
                     if case .indirectProbe(_, Self.two) = record { asked.append(address) }
                 }
@@ -128,7 +128,7 @@ struct ProbeTests {
     @Test func `only the subject's word under the probe's number and boot counts, or that of a relay that was asked`()
         throws
     {
-        func echo(_ number: UInt32) -> Record { .echo(number: number, incarnation: 0, seenAt: nil) }
+        func echo(_ number: UInt32) -> GossipRecord { .echo(number: number, incarnation: 0, seenAt: nil) }
         var (bench, begun) = try probing()
         _ = bench.receive([echo(begun.number &+ 1)], from: 2)
         _ = bench.receive([echo(begun.number)], from: 3)
@@ -293,7 +293,7 @@ struct ProbeTests {
         let dead = PeerID(rawValue: 21)
         bench.takeDown(
             try #require(bench.node.local.table[dead]),
-            by: Claim(.dead, try #require(bench.node.member(dead)), by: Bench.id),
+            by: MemberClaim(.dead, try #require(bench.node.member(dead)), by: Bench.id),
             to: .dead, at: bench.now)
         var tries = 0
         for _ in 0..<1_000 {
@@ -325,7 +325,7 @@ struct ProbeTests {
         var nacks: [MonotonicInstant] = []
         let began = bench.now
         for case (let at, .send(let bytes, Bench.address(3))) in bench.run(for: .milliseconds(400)) {
-            for case .nack(8) in try Codec.decode(bytes) { nacks.append(at) }
+            for case .nack(8) in try GossipCodec.decode(bytes) { nacks.append(at) }
         }
         #expect(nacks == [began + .milliseconds(150)] && bench.node.detector.prober.relayed.underWay.isEmpty)
     }

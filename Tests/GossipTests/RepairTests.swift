@@ -7,10 +7,10 @@ import Testing
 struct RepairTests {
     private static let two = PeerID(rawValue: 2)
 
-    private func records(_ effects: [Membership.Effect]) throws -> [Record] {
-        try effects.flatMap { effect -> [Record] in
+    private func records(_ effects: [Membership.Effect]) throws -> [GossipRecord] {
+        try effects.flatMap { effect -> [GossipRecord] in
             guard case .send(let bytes, _) = effect else { return [] }
-            return try Codec.decode(bytes)
+            return try GossipCodec.decode(bytes)
         }
     }
 
@@ -18,11 +18,11 @@ struct RepairTests {
         effects.compactMap { if case .exchange(_, let address, _, _) = $0 { address } else { nil } }
     }
 
-    private static func ping(_ hash: UInt64, up: UInt16) -> Record {
+    private static func ping(_ hash: UInt64, up: UInt16) -> GossipRecord {
         .ping(ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()))
     }
 
-    private static func ack(_ hash: UInt64, up: UInt16) -> Record {
+    private static func ack(_ hash: UInt64, up: UInt16) -> GossipRecord {
         .ack(
             incarnation: 0, ProbePayload(number: 7, stateHash: hash, upCount: up, mapRoot: 0, load: LoadRecord()), seenAt: nil)
     }
@@ -36,16 +36,16 @@ struct RepairTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: Claim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
     private func standing(
         _ peer: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, _ state: Member.State = .alive
-    ) -> NodeCondition {
-        NodeCondition(id: PeerID(rawValue: peer), bootID: boot, incarnation: incarnation, state: state)
+    ) -> MemberStatus {
+        MemberStatus(id: PeerID(rawValue: peer), bootID: boot, incarnation: incarnation, state: state)
     }
 
-    private func bucket(_ standings: [NodeCondition]) -> Record {
+    private func bucket(_ standings: [MemberStatus]) -> GossipRecord {
         // All members of the tests' tables in one bucket.
         .bucket(index: 0, of: 1, standings)
     }
@@ -97,7 +97,7 @@ struct RepairTests {
     @Test func `many questions in one datagram begin one stream`() throws {
         var bench = try quiet([2, 3])
         let hashes = bench.node.local.table.bucketHashes(count: 16).map { $0 ^ 1 }
-        let effects = bench.receive([Record](repeating: .buckets(hashes), count: 8), from: 2)
+        let effects = bench.receive([GossipRecord](repeating: .buckets(hashes), count: 8), from: 2)
         #expect(exchanges(effects) == [Bench.address(2)])
         // One that hangs does not hold up those with others.
         #expect(exchanges(bench.receive([.buckets(hashes)], from: 3)) == [Bench.address(3)])
@@ -107,7 +107,7 @@ struct RepairTests {
         var configuration = GossipConfiguration()
         configuration.bytesPerSecond = 500
         var bench = try quiet([2, 3, 4], configuration: configuration)
-        let question = Record.want([Self.two, PeerID(rawValue: 3), PeerID(rawValue: 4)])
+        let question = GossipRecord.want([Self.two, PeerID(rawValue: 3), PeerID(rawValue: 4)])
         func answered() throws -> Int {
             try records(bench.receive([question], from: 2)).count { if case .alive = $0 { true } else { false } }
         }
@@ -205,7 +205,7 @@ struct RepairTests {
         newer.incarnation = 2
         #expect(told.contains(.alive(newer)))
         let dead = try #require(bench.node.member(PeerID(rawValue: 4)))
-        #expect(told.contains(.claim(Claim(.dead, dead, by: Bench.id))))
+        #expect(told.contains(.claim(MemberClaim(.dead, dead, by: Bench.id))))
         #expect(told.contains { if case .ping = $0 { true } else { false } })
         #expect(told.count == 3)
         // Also where it died later than the other side knows.
@@ -233,9 +233,9 @@ struct RepairTests {
             (.alive, .left, [], .left), (.left, .alive, [.left], .left), (.dead, .alive, [.dead], .dead),
             (.alive, .dead, [.dead], .alive), (.dead, .dead, [], .dead), (.left, .left, [], .left),
             (.alive, .suspect, [], .alive),
-        ] as [(Member.State, Member.State, [Claim.Kind], Member.State)])
+        ] as [(Member.State, Member.State, [MemberClaim.Kind], Member.State)])
     func `of two words on one incarnation the graver is not believed unless it is a good-bye`(
-        here: Member.State, there: Member.State, said: [Claim.Kind], after: Member.State
+        here: Member.State, there: Member.State, said: [MemberClaim.Kind], after: Member.State
     ) throws {
         var bench = try Bench(peers: [2, 3])
         if here != .alive { try down(&bench, 3, to: here) }
@@ -283,14 +283,14 @@ struct RepairTests {
             let effects = bench.receive([.want(ids)], from: 2)
             #expect(try records(effects).count == 16)
             let sizes = effects.compactMap { if case .send(let bytes, _) = $0 { bytes.count } else { nil } }
-            let record = Codec.encode(.alive(Bench.alive(20))).count
+            let record = GossipCodec.encode(.alive(Bench.alive(20))).count
             #expect(sizes.allSatisfy { $0 <= limit - 44 })
             #expect(sizes.dropLast().allSatisfy { $0 > limit - 44 - record }, "\(sizes)")
         }
     }
 
     @Test func `a datagram of wanted members is filled to its last byte`() throws {
-        let record = Codec.encode(.alive(Bench.alive(2))).count
+        let record = GossipCodec.encode(.alive(Bench.alive(2))).count
         for more in [0, -1] {
             var configuration = GossipConfiguration()
             configuration.packetLimit = 44 + 13 * record + more

@@ -43,7 +43,7 @@ struct RiderTests {
             // Two records that leave so many bytes over, or lack one.
             let room = plaintext - bare - spare
             for length in [room / 2, room - room / 2] {
-                let empty = Codec.encode(
+                let empty = GossipCodec.encode(
                     .user(
                         UserRecord(
                             origin: Bench.id, bootID: 10, sequence: 1, bytes: [UInt8](repeating: 7, count: length))))
@@ -66,16 +66,16 @@ struct RiderTests {
             (
                 [
                     .claim(
-                        Claim(kind: .dead, subject: two, bootID: 10, incarnation: 0, accuser: two, evidence: .refused))
+                        MemberClaim(kind: .dead, subject: two, bootID: 10, incarnation: 0, accuser: two, evidence: .refused))
                 ], true
             ),
             ([.alive(Bench.alive(5))], false),
             ([.alive(Bench.alive(2, boot: 11))], false),
             ([.load(two, bootID: 10, draining, age: .zero)], false),
             ([.user(UserRecord(origin: two, bootID: 10, sequence: 1, bytes: [7]))], false),
-        ] as [([Record], Bool)])
+        ] as [([GossipRecord], Bool)])
     func `refutations and claims are passed on without a byte in the bucket, new members, loads and user records not`(
-        news: [Record], isPassedOn: Bool
+        news: [GossipRecord], isPassedOn: Bool
     ) throws {
         for (rate, expected) in [(0, isPassedOn), (64_000, true)] {
             var bench = try Bench(peers: [2, 3, 4])

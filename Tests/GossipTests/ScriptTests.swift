@@ -217,7 +217,7 @@ struct CheckerTests {
         let stranger = AliveRecord(
             id: PeerID(rawValue: 7), bootID: 1, incarnation: 0, metadata: ClusterSimulation.metadata(of: 9))
         let event = Membership.Event.datagram(
-            Codec.encode([.alive(stranger)]), from: ClusterSimulation.address(of: 1),
+            GossipCodec.encode([.alive(stranger)]), from: ClusterSimulation.address(of: 1),
             sender: ClusterSimulation.id(of: 1),
             bootID: 1)
         #expect(checker.check(event, by: cluster.nodes[0], at: cluster.now)?.hasPrefix("replay:") == true)

@@ -25,7 +25,7 @@ struct SeedBalancerTests {
                     answerer.map { .exchangeAnswered(id, Self.state(of: $0)) } ?? .exchangeFailed(id))
             case .send(let bytes, _):
                 // The member stays alive.
-                for case .ping(let pulse) in try Codec.decode(bytes) {
+                for case .ping(let pulse) in try GossipCodec.decode(bytes) {
                     effects += bench.receive([.ack(incarnation: 0, pulse, seenAt: nil)], from: answerer ?? 0)
                 }
             case .some: break
@@ -64,10 +64,10 @@ struct SeedBalancerTests {
 
     @Test func `unplaced steps are gossiped, and cost bytes only while there are some`() throws {
         var pulse = CodecTests.pulse
-        let plain = Codec.encode([Record.ping(pulse)])
+        let plain = GossipCodec.encode([GossipRecord.ping(pulse)])
         pulse.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
-        let bytes = Codec.encode([Record.ping(pulse)])
-        #expect(try Codec.decode(bytes) == [.ping(pulse)] && bytes.count == plain.count + 8)
+        let bytes = GossipCodec.encode([GossipRecord.ping(pulse)])
+        #expect(try GossipCodec.decode(bytes) == [.ping(pulse)] && bytes.count == plain.count + 8)
         #expect(pulse.load.unplaced.counts == ["arm64": 3, "loong64": 96])
         #expect(pulse.load.isNews(after: CodecTests.load))
     }

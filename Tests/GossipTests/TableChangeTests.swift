@@ -12,10 +12,10 @@ struct TableChangeTests {
     }
 
     /// All that is pushed or rides in the next 200 ms.
-    private func news(_ bench: inout Bench) throws -> [Record] {
-        try bench.run(for: .milliseconds(200)).flatMap { _, effect -> [Record] in
+    private func news(_ bench: inout Bench) throws -> [GossipRecord] {
+        try bench.run(for: .milliseconds(200)).flatMap { _, effect -> [GossipRecord] in
             guard case .send(let bytes, _) = effect else { return [] }
-            return try Codec.decode(bytes)
+            return try GossipCodec.decode(bytes)
         }
     }
 
@@ -26,7 +26,7 @@ struct TableChangeTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64 = 2) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: Claim(.dead, entry.member, by: Bench.id), to: .dead, at: bench.now)
+        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: .dead, at: bench.now)
     }
 
     // MARK: Alive
@@ -78,14 +78,14 @@ struct TableChangeTests {
 
     @Test func `a refutation ends suspicion, probes and stalled condition, and is counted`() throws {
         var bench = try Bench(peers: [2, 3, 4])
-        var claim = Claim(kind: .suspect, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(kind: .suspect, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .accepted
         _ = bench.receive([.claim(claim)], from: 3)
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
         #expect(bench.node.member(Self.two)?.condition == .stalled)
         #expect(bench.node.member(Self.two)?.takesWork == false)
         for record in [
-            Record.refute(Self.two, bootID: 9, incarnation: 5), .refute(Self.two, bootID: 10, incarnation: 0),
+            GossipRecord.refute(Self.two, bootID: 9, incarnation: 5), .refute(Self.two, bootID: 10, incarnation: 0),
             .refute(Self.two, bootID: 10, incarnation: 1 << 16),
         ] {
             #expect(reports(bench.receive([record], from: 3)).isEmpty, "\(record)")
@@ -112,7 +112,7 @@ struct TableChangeTests {
         var bench = try Bench(peers: Array(2...8))
         func told(by accuser: UInt64, _ evidence: Suspicion.Evidence) throws -> Bool {
             settle(&bench)
-            var claim = Claim(
+            var claim = MemberClaim(
                 kind: .suspect, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: accuser))
             claim.evidence = evidence
             _ = bench.receive([.claim(claim)], from: 3)
@@ -137,7 +137,7 @@ struct TableChangeTests {
         #expect(bench.node.local.table.suspicions[Self.two]?.accusers == [PeerID(rawValue: 3)])
         _ = bench.receive([Bench.claim(.suspect, 2, incarnation: 4, by: 5)], from: 3)
         #expect(bench.node.local.table.suspicions[Self.two]?.accusers == [PeerID(rawValue: 5)])
-        var claim = Claim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 7, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 7, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
         _ = bench.receive([.claim(claim)], from: 3)
         #expect(bench.node.member(Self.two)?.incarnation == 7 && bench.state(of: 2) == .dead)
@@ -148,7 +148,7 @@ struct TableChangeTests {
         bench.startProbe(of: Self.two, for: .challenge, at: bench.now)
         bench.node.local.setCondition(.udpBlocked, of: Self.two)
         settle(&bench)
-        var claim = Claim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
+        var claim = MemberClaim(kind: .dead, subject: Self.two, bootID: 10, incarnation: 0, accuser: PeerID(rawValue: 3))
         claim.evidence = .refused
         #expect(reports(bench.receive([.claim(claim)], from: 3)) == [.died])
         #expect(bench.node.member(Self.two)?.condition == .well && bench.node.detector.prober.probes.isEmpty)
@@ -181,7 +181,7 @@ struct TableChangeTests {
         throws
     {
         var bench = try Bench(peers: [2, 3])
-        func accused(_ incarnation: UInt32, boot: UInt64 = 10) throws -> [Record] {
+        func accused(_ incarnation: UInt32, boot: UInt64 = 10) throws -> [GossipRecord] {
             try records(
                 bench.receive([Bench.claim(.suspect, 1, boot: boot, incarnation: incarnation, by: 3)], from: 2), to: 3)
         }
@@ -310,7 +310,7 @@ struct TableChangeTests {
         var changed = Bench.alive(2, incarnation: 1 << 16)
         changed.metadata.version = "2"
         for record in [
-            Record.alive(Bench.alive(4)), .alive(Bench.alive(2, boot: 11)), .alive(changed),
+            GossipRecord.alive(Bench.alive(4)), .alive(Bench.alive(2, boot: 11)), .alive(changed),
             Bench.claim(.left, 2, by: 2),
         ] {
             var bench = try Bench(peers: [2, 3])

@@ -11,7 +11,7 @@ struct VerdictTests {
         try records(effects, to: peer).compactMap { if case .ping(let pulse) = $0 { pulse } else { nil } }
     }
 
-    private func ack(_ number: UInt32, by bench: Bench) -> Record {
+    private func ack(_ number: UInt32, by bench: Bench) -> GossipRecord {
         .ack(
             incarnation: 0,
             ProbePayload(number: number, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()),
@@ -49,7 +49,7 @@ struct VerdictTests {
         while accusation == nil, let due = bench.wakeAt {
             bench.now = due
             for case .send(let bytes, _) in bench.handle(.timer) {
-                for case .accuse(let made) in try Codec.decode(bytes) { accusation = made }
+                for case .accuse(let made) in try GossipCodec.decode(bytes) { accusation = made }
             }
         }
         let made = try #require(accusation)
@@ -105,14 +105,14 @@ struct VerdictTests {
     @Test func `a process behind a copy of itself is told in fewer bytes than it sent, and asks by stream`() throws {
         var bench = try Bench(peers: [2, 3])
         _ = bench.receive([.alive(Bench.alive(2, boot: 11))], from: 3)
-        let ping = Codec.encode([
+        let ping = GossipCodec.encode([
             .ping(ProbePayload(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
         ])
-        #expect(ping.count == Codec.pingBytes)
+        #expect(ping.count == GossipCodec.pingBytes)
         let effects = bench.handle(.datagram(ping, from: Bench.address(9), sender: Self.two, bootID: 10))
         #expect(try records(effects, to: 9) == [.clear(subject: Self.two, bootID: 11, incarnation: 0)])
         for case .send(let bytes, Bench.address(9)) in effects { #expect(bytes.count <= ping.count) }
-        let short = Codec.encode([.nack(number: 1)])
+        let short = GossipCodec.encode([.nack(number: 1)])
         #expect(
             try records(bench.handle(.datagram(short, from: Bench.address(9), sender: Self.two, bootID: 10)), to: 9)
                 == [])
@@ -123,11 +123,11 @@ struct VerdictTests {
 
     @Test func `an address that nobody advertises gets an echo and no more, also from a node that leaves`() throws {
         var bench = try Bench(peers: [2, 3])
-        let ping = Record.ping(ProbePayload(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
+        let ping = GossipRecord.ping(ProbePayload(number: 7, stateHash: 1, upCount: 2, mapRoot: 0, load: LoadRecord()))
         for leaves in [false, true] {
             if leaves { _ = bench.handle(.leave) }
             let effects = bench.handle(
-                .datagram(Codec.encode(ping), from: Bench.address(9), sender: Self.two, bootID: 10))
+                .datagram(GossipCodec.encode(ping), from: Bench.address(9), sender: Self.two, bootID: 10))
             let said = try records(effects, to: 9)
             #expect(said == [.echo(number: 7, incarnation: 0, seenAt: Bench.address(9))])
         }
@@ -146,7 +146,7 @@ struct VerdictTests {
             alive.metadata.labels = ["disk": String(repeating: "x", count: 40)]
             _ = bench.receive([.alive(alive)], from: peer)
         }
-        let want = Codec.encode([.want((2...12).map { PeerID(rawValue: $0) })])
+        let want = GossipCodec.encode([.want((2...12).map { PeerID(rawValue: $0) })])
         let effects = bench.handle(.datagram(want, from: Bench.address(99), sender: Self.two, bootID: 10))
         #expect(try records(effects, to: 99).isEmpty)
         #expect(try records(effects, to: 2).count == 11)

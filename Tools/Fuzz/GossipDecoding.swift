@@ -5,7 +5,7 @@ internal import Gossip
 enum GossipDecoding {
     /// Decodes a datagram's records and encodes them again.
     static func reencoded(datagram bytes: [UInt8]) throws(CodecError) -> [UInt8] {
-        Codec.encode(try Codec.decode(bytes))
+        GossipCodec.encode(try GossipCodec.decode(bytes))
     }
 
     /// Decodes a whole member table and encodes it again.

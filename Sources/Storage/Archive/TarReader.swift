@@ -224,7 +224,7 @@ extension TarReader {
     }
 
     /// The sum of a header's bytes; its own field counts as blanks.
-    static func checksum(of block: [UInt8]) -> Int64 {
+    package static func checksum(of block: [UInt8]) -> Int64 {
         block.indices.reduce(0) { $0 + ((148..<156).contains($1) ? 32 : Int64(block[$1])) }
     }
 

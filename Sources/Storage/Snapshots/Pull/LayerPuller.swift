@@ -276,7 +276,7 @@ package final class LayerPuller: Sendable {
 
 extension ReceivedPack {
     /// The pack's bytes, as many as it says.
-    func plainParts() throws(TransferError) -> [ArraySlice<UInt8>] {
+    package func plainParts() throws(TransferError) -> [ArraySlice<UInt8>] {
         switch coding {
         case .plain: return parts
         case .zstd:

@@ -7,7 +7,7 @@ internal import Transfer
 /// The memory that they are read and compressed in is kept, up to the length of two packs and a patch's base: fresh pages for
 /// each pack took a sixth of a holder's processor time.
 // @unchecked: context and memory are touched by who has the turn only, and not after it.
-final class ZstdCoder: @unchecked Sendable {
+package final class ZstdCoder: @unchecked Sendable {
     private let turn = Mutex(())
     private let context = ZSTD_createCCtx()
     private lazy var patches = PatchCoder()
@@ -30,7 +30,7 @@ final class ZstdCoder: @unchecked Sendable {
     ///
     /// With a level of nil they are not compressed. The frame may refer to `prefixBytes` more bytes, which `fill` writes before
     /// them. The bytes are there until `use` returns.
-    func encode<Result: Sendable>(
+    package func encode<Result: Sendable>(
         _ count: Int, level: Int32?, prefixBytes: Int = 0, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
     ) throws -> Result {

@@ -5,7 +5,7 @@ internal import Transfer
 /// The tree that an archive's members make, in memory: nothing on disk can be reached through a member's name.
 ///
 /// Links in a member's parents are followed as if the layer, over the chain below it, were the root file system.
-struct ArchiveLayout {
+package struct ArchiveLayout {
     /// What a file's content comes from.
     enum Content {
         /// Numbered in the order of the archive.
@@ -50,7 +50,7 @@ struct ArchiveLayout {
     ///
     /// It has at most `entriesMax` names and extended attributes, made by as many members, and `metadataBytesMax` bytes
     /// of paths, link targets and attributes: beyond either no node could read its manifest.
-    init(
+    package init(
         over lower: MergedTree, entriesMax: Int = LayerManifest.entriesMax,
         metadataBytesMax: Int = LayerManifest.encodedBytesMax
     ) {
@@ -276,7 +276,7 @@ struct ArchiveLayout {
     /// The layer.
     ///
     /// Inodes with several names become hard links; whiteouts that hide nothing more are dropped.
-    mutating func finish() throws(SnapshotError) -> LayerManifest {
+    package mutating func finish() throws(SnapshotError) -> LayerManifest {
         var entries: [LayerEntry] = []
         var names: [ObjectIdentifier: [Int]] = [:]
         var inodes: [Int: Inode] = [:]
@@ -335,7 +335,7 @@ extension ArchiveLayout {
     /// `store` is given each file, the reader that has its content, and its number in the order of the archive; it
     /// returns the content's chunks.
     /// - Throws: `ArchiveError` for an archive that is bad or hostile; what `store` throws.
-    mutating func read(
+    package mutating func read(
         _ stream: ArchiveStream,
         store: (_ member: TarEntry, _ reader: inout TarReader, _ number: Int) throws -> ChunkedContent
     ) throws {

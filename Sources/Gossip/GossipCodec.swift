@@ -4,7 +4,7 @@ internal import ClusterModel
 ///
 /// Who sent them and under which boot says the seal around them, which also has the version of all this. Unknown types
 /// are skipped, so that records can be added.
-enum Codec {
+enum GossipCodec {
     /// Of state messages.
     static let version: UInt8 = 1
     /// Type and two bytes of length.
@@ -24,7 +24,7 @@ enum Codec {
     private static let ageUnitNanoseconds: Int64 = 10_000_000
 
     /// The record with its frame.
-    static func encode(_ record: Record) -> [UInt8] {
+    static func encode(_ record: GossipRecord) -> [UInt8] {
         var body = ByteWriter(capacity: 128)
         let type = encodeBody(record, into: &body)
         var writer = ByteWriter(capacity: body.bytes.count + frameBytesMax)
@@ -33,11 +33,11 @@ enum Codec {
         return writer.bytes
     }
 
-    static func encode(_ records: [Record]) -> [UInt8] { records.flatMap { encode($0) } }
+    static func encode(_ records: [GossipRecord]) -> [UInt8] { records.flatMap { encode($0) } }
 
-    static func decode(_ bytes: [UInt8]) throws(CodecError) -> [Record] {
+    static func decode(_ bytes: [UInt8]) throws(CodecError) -> [GossipRecord] {
         var reader = ByteReader(bytes)
-        var records: [Record] = []
+        var records: [GossipRecord] = []
         var seen = 0
         while reader.remaining > 0 {
             seen += 1
@@ -57,7 +57,7 @@ enum Codec {
             confirm, clear, refute, buckets, bucket, want, unhurriedUser, echo
     }
 
-    private static func encodeBody(_ record: Record, into writer: inout ByteWriter) -> RecordType {
+    private static func encodeBody(_ record: GossipRecord, into writer: inout ByteWriter) -> RecordType {
         switch record {
         case .ping(let pulse):
             pulse.encode(into: &writer)
@@ -128,7 +128,7 @@ enum Codec {
         }
     }
 
-    private static func decodeBody(of type: RecordType, from reader: inout ByteReader) throws(CodecError) -> Record {
+    private static func decodeBody(of type: RecordType, from reader: inout ByteReader) throws(CodecError) -> GossipRecord {
         switch type {
         case .ping: return .ping(try ProbePayload(from: &reader))
         case .ack: return try decodeAck(from: &reader)
@@ -156,13 +156,13 @@ enum Codec {
             let index: UInt16 = try reader.read()
             let count: UInt16 = try reader.read()
             guard index < count, count <= Buckets.countMax else { throw .outOfRange(field: "bucket") }
-            var standings: [NodeCondition] = []
+            var standings: [MemberStatus] = []
             while reader.remaining > 0 {
                 let id = PeerID(rawValue: try reader.read())
                 let bootID: UInt64 = try reader.read()
                 let incarnation: UInt32 = try reader.read()
                 guard let state = Member.State(rawValue: try reader.read()) else { throw .invalid(field: "state") }
-                standings.append(NodeCondition(id: id, bootID: bootID, incarnation: incarnation, state: state))
+                standings.append(MemberStatus(id: id, bootID: bootID, incarnation: incarnation, state: state))
             }
             return .bucket(index: index, of: count, standings)
         case .want:
@@ -207,7 +207,7 @@ enum Codec {
         return .echo
     }
 
-    private static func decodeAck(from reader: inout ByteReader) throws(CodecError) -> Record {
+    private static func decodeAck(from reader: inout ByteReader) throws(CodecError) -> GossipRecord {
         let incarnation: UInt32 = try reader.read()
         let pulse = try ProbePayload(from: &reader)
         return .ack(incarnation: incarnation, pulse, seenAt: try decodeSeenAt(from: &reader))
@@ -217,7 +217,7 @@ enum Codec {
         reader.remaining > 0 ? try reader.readAddress() : nil
     }
 
-    private static func type(of kind: Claim.Kind) -> RecordType {
+    private static func type(of kind: MemberClaim.Kind) -> RecordType {
         switch kind {
         case .suspect: .suspect
         case .dead: .dead
@@ -233,7 +233,7 @@ enum Codec {
         writer.append(incarnation)
     }
 
-    private static func encode(_ standing: NodeCondition, into writer: inout ByteWriter) {
+    private static func encode(_ standing: MemberStatus, into writer: inout ByteWriter) {
         encode(standing.id, standing.bootID, standing.incarnation, into: &writer)
         writer.append(standing.state.rawValue)
     }
@@ -245,7 +245,7 @@ enum Codec {
         writer.append(contentsOf: user.bytes)
     }
 
-    private static func encode(_ claim: Claim, into writer: inout ByteWriter) {
+    private static func encode(_ claim: MemberClaim, into writer: inout ByteWriter) {
         writer.append(claim.subject.rawValue)
         writer.append(claim.bootID)
         writer.append(claim.incarnation)
@@ -272,8 +272,8 @@ enum Codec {
         return evidence
     }
 
-    private static func decodeClaim(_ kind: Claim.Kind, from reader: inout ByteReader) throws(CodecError) -> Claim {
-        Claim(
+    private static func decodeClaim(_ kind: MemberClaim.Kind, from reader: inout ByteReader) throws(CodecError) -> MemberClaim {
+        MemberClaim(
             kind: kind, subject: PeerID(rawValue: try reader.read()), bootID: try reader.read(),
             incarnation: try reader.read(), accuser: PeerID(rawValue: try reader.read()),
             evidence: try decodeEvidence(from: &reader), accusers: try reader.read())

@@ -3,7 +3,7 @@ import Testing
 
 @testable import Gossip
 
-struct CodecTests {
+struct GossipCodecTests {
     static let metadata = MemberMetadata(
         name: "builder-1", address: PeerAddress(host: "fd00::12", port: 7_946),
         platforms: ["linux/amd64", "linux/arm64/v8"],
@@ -35,7 +35,7 @@ struct CodecTests {
         return holdings
     }
 
-    static let records: [Record] = [
+    static let records: [GossipRecord] = [
         .ping(pulse),
         .ack(incarnation: 3, pulse, seenAt: nil),
         .ack(incarnation: 3, pulse, seenAt: PeerAddress(host: "10.9.8.7", port: 7_946)),
@@ -46,12 +46,12 @@ struct CodecTests {
         .nack(number: 7),
         .alive(AliveRecord(id: PeerID(rawValue: 1), bootID: 2, incarnation: 3, metadata: metadata)),
         .claim(
-            Claim(kind: .suspect, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))
+            MemberClaim(kind: .suspect, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))
         ),
         .claim(
-            Claim(kind: .dead, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))),
+            MemberClaim(kind: .dead, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 4))),
         .claim(
-            Claim(kind: .left, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 1))),
+            MemberClaim(kind: .left, subject: PeerID(rawValue: 1), bootID: 2, incarnation: 3, accuser: PeerID(rawValue: 1))),
         .load(PeerID(rawValue: 8), bootID: 9, load, age: .milliseconds(1_230)),
         .accuse(Accusation(subject: PeerID(rawValue: 4), bootID: 5, incarnation: 6, evidence: .accepted)),
         .confirm(Accusation(subject: PeerID(rawValue: 4), bootID: 5, incarnation: 6, evidence: .refused)),
@@ -73,29 +73,29 @@ struct CodecTests {
         })
 
     @Test(arguments: records)
-    func `a record survives its encoding`(record: Record) throws {
-        #expect(try Codec.decode(Codec.encode([record])) == [record])
+    func `a record survives its encoding`(record: GossipRecord) throws {
+        #expect(try GossipCodec.decode(GossipCodec.encode([record])) == [record])
     }
 
     @Test(arguments: records)
-    func `a truncated record is an error`(record: Record) {
-        let bytes = Codec.encode([record])
+    func `a truncated record is an error`(record: GossipRecord) {
+        let bytes = GossipCodec.encode([record])
         for count in 1..<bytes.count {
             #expect(throws: CodecError.self, "\(count) of \(bytes.count) bytes") {
-                try Codec.decode([UInt8](bytes.prefix(count)))
+                try GossipCodec.decode([UInt8](bytes.prefix(count)))
             }
         }
     }
 
     @Test func `flipped bits give an error or another value, never a trap`() {
-        let bytes = Codec.encode(Self.records)
+        let bytes = GossipCodec.encode(Self.records)
         var decoded = 0
         for bit in 0..<bytes.count * 8 {
             var broken = bytes
             broken[bit / 8] ^= 1 << UInt8(bit % 8)
-            guard let datagram = try? Codec.decode(broken) else { continue }
+            guard let datagram = try? GossipCodec.decode(broken) else { continue }
             decoded += 1
-            #expect((try? Codec.decode(Codec.encode(datagram))) == datagram)
+            #expect((try? GossipCodec.decode(GossipCodec.encode(datagram))) == datagram)
         }
         #expect(decoded > 0)
     }
@@ -104,7 +104,7 @@ struct CodecTests {
         var random = SplitMix64(seed: 1)
         for _ in 0..<8_000 {
             let bytes = (0..<Int(random.next() % 80)).map { _ in UInt8(truncatingIfNeeded: random.next()) }
-            _ = try? Codec.decode(bytes)
+            _ = try? GossipCodec.decode(bytes)
             _ = try? StateMessage(decoding: bytes)
         }
     }
@@ -128,11 +128,11 @@ struct CodecTests {
     }
 
     @Test func `a ping and an ack with load and map root have 32 and 36 bytes`() {
-        #expect(Codec.encode(.ping(Self.pulse)).count == 32)
-        #expect(Codec.encode(.ack(incarnation: 1, Self.pulse, seenAt: nil)).count == 36)
-        #expect(Codec.encode(.vouch(number: 1, bootID: 2, incarnation: 3)).count == Codec.vouchBytes)
+        #expect(GossipCodec.encode(.ping(Self.pulse)).count == 32)
+        #expect(GossipCodec.encode(.ack(incarnation: 1, Self.pulse, seenAt: nil)).count == 36)
+        #expect(GossipCodec.encode(.vouch(number: 1, bootID: 2, incarnation: 3)).count == GossipCodec.vouchBytes)
         let longest = PeerAddress(host: "255.255.255.255", port: .max)
-        #expect(Codec.encode(.echo(number: 1, incarnation: 2, seenAt: longest)).count <= Codec.pingBytes)
+        #expect(GossipCodec.encode(.echo(number: 1, incarnation: 2, seenAt: longest)).count <= GossipCodec.pingBytes)
     }
 
     @Test func `a count of one byte is exact up to 16 and within an eighth above`() {
@@ -147,8 +147,8 @@ struct CodecTests {
     }
 
     @Test func `unknown records are skipped`() throws {
-        let known = Codec.encode([.nack(number: 3)])
-        #expect(try Codec.decode([200, 2, 9, 9] + known + [201, 0]) == [.nack(number: 3)])
+        let known = GossipCodec.encode([.nack(number: 3)])
+        #expect(try GossipCodec.decode([200, 2, 9, 9] + known + [201, 0]) == [.nack(number: 3)])
     }
 
     @Test func `another version is refused`() {
@@ -158,9 +158,9 @@ struct CodecTests {
     }
 
     @Test func `more records than a datagram may have are refused`() {
-        let records = Array(repeating: Record.nack(number: 1), count: Codec.recordsMax + 1)
-        let bytes = Codec.encode(records)
-        #expect(throws: CodecError.outOfRange(field: "records")) { try Codec.decode(bytes) }
+        let records = Array(repeating: GossipRecord.nack(number: 1), count: GossipCodec.recordsMax + 1)
+        let bytes = GossipCodec.encode(records)
+        #expect(throws: CodecError.outOfRange(field: "records")) { try GossipCodec.decode(bytes) }
     }
 
     @Test func `metadata beyond its limit is refused with its size`() {
