@@ -199,7 +199,7 @@ struct AnswerTests {
         var bench = try Bench(peers: [2, 3])
         #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.holdings(CacheSummary())))
         for isAnswer in [true, false] {
-            var holdings = CodecTests.holdings
+            var holdings = GossipCodecTests.holdings
             holdings.mapSequence = isAnswer ? 1 : 2
             _ = bench.handle(.holdingsChanged(holdings))
             var counts: [Int] = []

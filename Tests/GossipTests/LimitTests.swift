@@ -40,7 +40,7 @@ struct LimitTests {
         let read = try GossipCodec.decode(GossipCodec.encode([record]))
         #expect(read == [.load(Self.id(1), bootID: 1, LoadRecord(), age: .milliseconds(655_350))])
         var member = Member(
-            id: Self.id(1), bootID: 1, incarnation: 0, state: .alive, metadata: CodecTests.metadata, load: LoadRecord())
+            id: Self.id(1), bootID: 1, incarnation: 0, state: .alive, metadata: GossipCodecTests.metadata, load: LoadRecord())
         #expect(StateMessage.Entry(member, at: .zero + .seconds(700)).loadAgeDuration == nil)
         member.loadAt = .zero
         let entry = StateMessage.Entry(member, at: .zero + .seconds(700))
@@ -48,7 +48,7 @@ struct LimitTests {
     }
 
     @Test func `a state message is read up to a million bytes`() {
-        let entry = CodecTests.state.entries[0]
+        let entry = GossipCodecTests.state.entries[0]
         let large = StateMessage(sender: Self.id(1), bootID: 2, entries: Array(repeating: entry, count: 12_000))
         let bytes = large.encoded()
         #expect(bytes.count <= 1_000_000 && bytes.count > 999_000)

@@ -13,7 +13,7 @@ struct MergeTests {
     ) -> StateMessage.Entry {
         StateMessage.Entry(
             state: state, alive: Bench.alive(peer, boot: boot, incarnation: incarnation), load: load ?? LoadRecord(),
-            loadAge: load == nil ? StateMessage.Entry.ageUnknown : 100, holdings: CodecTests.holdings)
+            loadAge: load == nil ? StateMessage.Entry.ageUnknown : 100, holdings: GossipCodecTests.holdings)
     }
 
     private static func state(_ entries: [StateMessage.Entry], from sender: PeerID = two) -> [UInt8] {
@@ -59,7 +59,7 @@ struct MergeTests {
             #expect(bench.node.member(id)?.load.running == 3)
             #expect(bench.node.member(id)?.loadAge(at: bench.now) == .seconds(1))
         }
-        #expect(bench.node.member(Self.two)?.holdings == CodecTests.holdings)
+        #expect(bench.node.member(Self.two)?.holdings == GossipCodecTests.holdings)
         #expect(bench.node.member(Self.three)?.holdings == CacheSummary())
     }
 

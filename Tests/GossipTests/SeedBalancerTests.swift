@@ -63,12 +63,12 @@ struct SeedBalancerTests {
     }
 
     @Test func `unplaced steps are gossiped, and cost bytes only while there are some`() throws {
-        var pulse = CodecTests.pulse
+        var pulse = GossipCodecTests.pulse
         let plain = GossipCodec.encode([GossipRecord.ping(pulse)])
         pulse.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
         let bytes = GossipCodec.encode([GossipRecord.ping(pulse)])
         #expect(try GossipCodec.decode(bytes) == [.ping(pulse)] && bytes.count == plain.count + 8)
         #expect(pulse.load.unplaced.counts == ["arm64": 3, "loong64": 96])
-        #expect(pulse.load.isNews(after: CodecTests.load))
+        #expect(pulse.load.isNews(after: GossipCodecTests.load))
     }
 }

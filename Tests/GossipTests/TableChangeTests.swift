@@ -289,9 +289,9 @@ struct TableChangeTests {
 
     @Test func `holdings are those of the boot that speaks, and are reported when they change`() throws {
         var bench = try Bench(peers: [2, 3])
-        #expect(reports(bench.receive([.holdings(CodecTests.holdings)], from: 2, boot: 11)).isEmpty)
-        #expect(reports(bench.receive([.holdings(CodecTests.holdings)], from: 2)) == [.holdings])
-        #expect(reports(bench.receive([.holdings(CodecTests.holdings)], from: 2)).isEmpty)
+        #expect(reports(bench.receive([.holdings(GossipCodecTests.holdings)], from: 2, boot: 11)).isEmpty)
+        #expect(reports(bench.receive([.holdings(GossipCodecTests.holdings)], from: 2)) == [.holdings])
+        #expect(reports(bench.receive([.holdings(GossipCodecTests.holdings)], from: 2)).isEmpty)
     }
 
     @Test func `user records of members that are up, of this boot, are delivered and passed on`() throws {

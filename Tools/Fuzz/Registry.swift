@@ -7,8 +7,6 @@ internal import Transfer
 internal import Wire
 
 /// Every decoder that reads what a peer, a registry or a disk may have made up; a new one is one line here.
-///
-/// `ShareMessage` is not among them: Executing, where it is, pulls in all that a node is made of.
 enum Registry {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }

@@ -1,10 +1,10 @@
+package import Cluster
 internal import ClusterModel
 internal import ContentStore
 internal import Gossip
+package import Interfaces
 package import Logging
 package import OCI
-package import Cluster
-package import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
@@ -218,5 +218,52 @@ private struct HistoryBlobIngest: HistoryBlobWriter {
     func commit() throws -> HistoryBlob {
         let size = writer.written
         return HistoryBlob(digest: try writer.commit(), size: size)
+    }
+}
+
+/// The history knows where builds run: only its home has the entry of a build that has not ended.
+extension ClusterHistory: ClusterBuilds {
+    package func include(_ builds: any RunningBuilds, at addresses: [String]) {
+        own.builds.fulfil(builds)
+        own.addresses.fulfil(addresses)
+    }
+
+    package func stopOrphans(of reference: String) async -> Bool {
+        let wereHere = own.stopOrphans(reference)
+        return await peers.change(.stopOrphans(reference)) || wereHere
+    }
+
+    package func otherCoordinators() async -> [(id: String, address: String)] {
+        own.hasClusterKey ? await peers.clientAddresses() : []
+    }
+
+    package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
+        guard store.entry(of: reference)?.created == created, let builds = try own.builds.outcome?.get() else {
+            return try await peers.follow(reference, created: created, write)
+        }
+        try await builds.follow(reference, created: created, write)
+    }
+
+    package func cancel(_ reference: String) async {
+        try? await own.builds.outcome?.get().cancel(reference)
+        _ = await peers.change(.cancel(reference))
+    }
+}
+
+/// This node's part in the running builds of the cluster.
+package struct LocalCoordinator: Sendable {
+    /// The builds that it leads; pending until its client API is there.
+    let builds = Promise<any RunningBuilds>()
+    /// Where that API listens.
+    let addresses = Promise<[String]>()
+    let hasClusterKey: Bool
+    let stopOrphans: @Sendable (_ reference: String) -> Bool
+
+    /// `namesNodes`: clients may be sent to other members, and with them their secrets.
+    ///
+    /// `stopOrphans` stops the steps here that go on for a build without a home, and tells whether there were any.
+    package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
+        self.hasClusterKey = hasClusterKey
+        self.stopOrphans = stopOrphans
     }
 }

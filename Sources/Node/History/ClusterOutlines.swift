@@ -1,7 +1,7 @@
+internal import Cluster
 internal import ClusterModel
 internal import Gossip
-internal import Cluster
-internal import Interfaces
+package import Interfaces
 
 /// What all live nodes know of builds: one question to each of them serves everybody who wants to know it at that time.
 actor ClusterOutlines {
@@ -71,5 +71,18 @@ actor ClusterOutlines {
         isAsking = false
         for waiter in waiting { waiter.resume() }
         waiting = []
+    }
+}
+
+/// What several nodes know of the same builds, as one list.
+package enum HistoryMerge {
+    /// The latest word on each reference, the oldest build first.
+    package static func merged(_ lists: [[HistoryEntry]]) -> [HistoryEntry] {
+        var latest: [String: HistoryEntry] = [:]
+        for entry in lists.joined() {
+            if let known = latest[entry.reference], !entry.supersedes(known) { continue }
+            latest[entry.reference] = entry
+        }
+        return latest.values.sorted { ($0.created, $0.reference) < ($1.created, $1.reference) }
     }
 }

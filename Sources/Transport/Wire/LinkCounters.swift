@@ -1,3 +1,5 @@
+package import ClusterModel
+
 /// What the peer plane has done since its start.
 package struct LinkCounters: Sendable, Hashable {
     /// Bytes of messages, without framing and sealing.
@@ -60,4 +62,28 @@ package struct LinkCounters: Sendable, Hashable {
         let isKnown = services[name] != nil || services.count < WireLimits.countedServicesMax
         change(&services[isKnown ? name : "other", default: Service()])
     }
+}
+
+/// What one link to a peer is and has moved.
+package struct LinkReport: Sendable, Hashable {
+    /// One direction, since the link's start.
+    package struct Direction: Sendable, Hashable {
+        /// Bytes of records, sealed.
+        package var bytes: UInt64 = 0
+        package var records: UInt64 = 0
+        package var rekeys: UInt64 = 0
+
+        package init() {}
+    }
+
+    package var peer: PeerID
+    package var address: PeerAddress
+    /// Whether this node dialed.
+    package var isDialer: Bool
+    /// The cipher's name, for people.
+    package var cipher: String
+    package var age: Duration
+    package var openStreams: Int
+    package var sent: Direction
+    package var received: Direction
 }

@@ -29,7 +29,7 @@ package enum WireLimits {
     /// Longest text of a record: one long frame and its header.
     ///
     /// Longer ones were no faster, and everything in a record waits until all of it is there.
-    static let recordTextBytesMax = (64 << 10) + 64
+    package static let recordTextBytesMax = (64 << 10) + 64
     /// Longest data in a frame.
     ///
     /// Streams take turns by frames: at 1 Gb/s one lasts 0.5 ms.

@@ -14,6 +14,8 @@ package final class ZstdCoder: @unchecked Sendable {
     private var plain = UnsafeMutableRawBufferPointer(start: nil, count: 0)
     private var encoded = UnsafeMutableRawBufferPointer(start: nil, count: 0)
 
+    package init() {}
+
     deinit {
         ZSTD_freeCCtx(context)
         plain.deallocate()

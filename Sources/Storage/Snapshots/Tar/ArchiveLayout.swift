@@ -1,6 +1,6 @@
-internal import Archive
+package import Archive
 internal import OCI
-internal import Transfer
+package import Transfer
 
 /// The tree that an archive's members make, in memory: nothing on disk can be reached through a member's name.
 ///

@@ -1,6 +1,6 @@
-internal import Archive
+package import Archive
 internal import Glibc
-internal import Transfer
+package import Transfer
 
 /// The members that a layer's entries are in an OCI archive.
 enum ArchiveListing {
@@ -50,7 +50,7 @@ enum ArchiveListing {
 
 extension TarEntry {
     /// A layer's entry as the member called `name`; a whiteout is an empty file.
-    init(_ entry: LayerEntry, name: [UInt8]) {
+    package init(_ entry: LayerEntry, name: [UInt8]) {
         self.init(name: name, kind: .file)
         mode = entry.mode
         (uid, gid) = (entry.uid, entry.gid)

@@ -1,0 +1,307 @@
+internal import ClusterModel
+
+/// Probes under way, this node's own and those for others, from the first ping to the last answer.
+///
+/// It says which probes failed; what that means for their subjects decides `FailureDetector`.
+struct Prober: Sendable {
+    /// In order of their start.
+    private(set) var probes: [Probe] = []
+    private(set) var relayed = RelayedProbes()
+    var health = LocalHealth()
+    /// Answered by stream only: probed again in the next round.
+    var followUps: [PeerID] = []
+    /// Own probes in a row that only a stream answered.
+    private(set) var ownStreamOnly = 0
+
+    /// Tries of dead members in the whole cluster, per period.
+    private static let deadTriesPerPeriod = 2
+    /// Members that answered by stream only and are looked at again in the next period.
+    private static let followUpsMax = 4
+    /// Own probes in a row that only streams answered, after which this node takes its datagrams for blocked.
+    private static let streamOnlyMax = 3
+    private static let streamOnlyMaxCount: UInt8 = 100
+
+    // MARK: Begin
+
+    /// Probes the members whose turn it is in this round, those that need another look, and now and then a dead one.
+    mutating func startRound(_ round: Int64, at now: MonotonicInstant, as local: inout LocalNode) {
+        // Many at once: the dead probe nobody, so the living probe more until the list is right again.
+        let suspects = local.table.accused.count
+        let turns = suspects >= 2 && suspects * 16 >= local.table.up.count ? 3 : 1
+        for turn in 0..<turns {
+            guard
+                let target = ProbeSchedule.target(
+                    inRound: round &+ Int64(turn) &* 7, among: local.table.up, own: local.id)
+            else { break }
+            if local.table.suspicions[target]?.isPublic == true, turn > 0 { continue }
+            start(of: target, for: .scheduled, at: now, as: &local)
+        }
+        for id in followUps.prefix(Self.followUpsMax) { start(of: id, for: .scheduled, at: now, as: &local) }
+        followUps.removeAll()
+        tryTheDead(as: &local)
+    }
+
+    /// The dead are never given up: a healed partition is noticed by one answered ping.
+    private func tryTheDead(as local: inout LocalNode) {
+        let dead = local.table.dead
+        guard !dead.isEmpty, Int(local.random.next() >> 33) % local.table.up.count < Self.deadTriesPerPeriod else {
+            return
+        }
+        let id = dead[Int(local.random.next() >> 33) % dead.count]
+        guard let entry = local.table[id] else { return }
+        local.sendPing(to: entry, number: local.nextNumber())
+    }
+
+    /// Probes a member that is up; `asker` joins a probe that is under way already, unless it is a scheduled one.
+    mutating func start(
+        of id: PeerID, for purpose: Probe.Purpose, asker: PeerID? = nil, at now: MonotonicInstant,
+        as local: inout LocalNode
+    ) {
+        precondition(id != local.id, "\(id) probes itself")
+        guard let entry = local.table[id], entry.member.isUp else { return }
+        if purpose != .scheduled, let index = probes.firstIndex(where: { $0.subject == id && $0.purpose != .scheduled })
+        {
+            if let asker, probes[index].askers.count < Probe.askersMax { probes[index].askers.append(asker) }
+            return
+        }
+        var probe = Probe(
+            number: local.nextNumber(), subject: id, bootID: entry.member.bootID, purpose: purpose, startedAt: now,
+            multiplier: purpose == .scheduled ? health.multiplier : 1)
+        if let asker { probe.askers.append(asker) }
+        local.outbox.counters.probes += 1
+        probes.append(probe)
+        local.sendPing(to: entry, number: probe.number)
+        if purpose == .confirmation || purpose == .final { connect(probe, entry, as: &local) }
+    }
+
+    /// Somebody's verdict on `subject`, which holds if a look that is under way fails.
+    mutating func expect(_ verdict: MemberClaim, on subject: PeerID) {
+        guard let index = probes.firstIndex(where: { $0.subject == subject && $0.purpose != .scheduled }) else {
+            return
+        }
+        probes[index].verdict = verdict
+    }
+
+    private func connect(_ probe: Probe, _ entry: MemberTable.Entry, as local: inout LocalNode) {
+        let share = ProbeTiming.failed - (probe.stage == .moreRelayed ? ProbeTiming.moreRelays : 0)
+        local.outbox.effects.append(
+            .connect(
+                token: UInt64(probe.number), to: entry.address, peer: entry.member.id,
+                within: local.configuration.period * (share * Double(probe.multiplier))))
+    }
+
+    // MARK: Go on
+
+    /// Takes the probes from `index` on to their next stages until one has failed, and takes that one out.
+    mutating func nextFailure(
+        from index: inout Int, at now: MonotonicInstant, as local: inout LocalNode
+    ) -> (probe: Probe, subject: MemberTable.Entry)? {
+        while index < probes.count {
+            guard probes[index].nextAt(period: local.configuration.period) <= now else {
+                index += 1
+                continue
+            }
+            guard let entry = local.table[probes[index].subject], entry.member.isUp,
+                entry.member.bootID == probes[index].bootID
+            else {
+                probes.remove(at: index)
+                continue
+            }
+            switch probes[index].stage {
+            case .direct: escalate(index, to: .relayed, relays: ProbeTiming.relaysFirst, entry: entry, as: &local)
+            case .relayed where probes[index].evidence == .refused: return (probes.remove(at: index), entry)
+            case .relayed:
+                escalate(index, to: .moreRelayed, relays: ProbeTiming.relaysSecond, entry: entry, as: &local)
+                // A second time where the first segment may have been lost: a kernel repeats it only after a second.
+                if probes[index].evidence == .silence { connect(probes[index], entry, as: &local) }
+            case .moreRelayed: return (probes.remove(at: index), entry)
+            }
+        }
+        return nil
+    }
+
+    private mutating func escalate(
+        _ index: Int, to stage: Probe.Stage, relays count: Int, entry: MemberTable.Entry, as local: inout LocalNode
+    ) {
+        var probe = probes[index]
+        precondition(probe.stage < stage, "the probe of \(probe.subject) goes from \(probe.stage) to \(stage)")
+        probe.stage = stage
+        probe.isHurried = false
+        let subject = probe.subject
+        let relays = local.pickUp(count, excluding: probe.relays + [subject])
+        probe.relays += relays
+        probes[index] = probe
+        // Another of its addresses may work when the first does not.
+        local.sendPing(to: entry, number: probe.number, attempt: stage == .relayed ? 1 : 2)
+        for relay in relays {
+            guard let address = local.table[relay]?.address else { continue }
+            local.outbox.send(
+                [.indirectProbe(number: probe.number, subject: subject)] + local.roomForAnswers, to: address)
+        }
+    }
+
+    /// The kernel refused a datagram to this address: probes that went there need not wait for an answer.
+    mutating func hurry(to address: PeerAddress, in table: MemberTable) {
+        for index in probes.indices where table[probes[index].subject]?.member.metadata.isReached(at: address) == true {
+            if probes[index].stage != .moreRelayed { probes[index].isHurried = true }
+        }
+    }
+
+    /// When a probe goes on next, or one for another has had its time.
+    func nextAt(period: Duration) -> MonotonicInstant? {
+        var soonest: MonotonicInstant?
+        for probe in probes {
+            let due = probe.nextAt(period: period)
+            soonest = soonest.map { min($0, due) } ?? due
+        }
+        for probe in relayed.underWay { soonest = soonest.map { min($0, probe.deadline) } ?? probe.deadline }
+        return soonest
+    }
+
+    /// The subject showed a new sign of life, or is down: no probe that began before may accuse it.
+    mutating func forget(_ subject: PeerID) { probes.removeAll { $0.subject == subject } }
+
+    /// Ends this node's own probes: nobody is accused for what they would have shown.
+    mutating func endOwn() { probes.removeAll() }
+
+    /// Ends all probes, those for others too: this process stood still, and answers may lie unread in its socket.
+    mutating func endAll() {
+        probes.removeAll()
+        relayed.endAll()
+    }
+
+    // MARK: Answers
+
+    /// Whether this answers a probe that is under way and was sent to this boot; its askers hear of it.
+    mutating func answered(
+        _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, as local: inout LocalNode
+    ) -> Bool {
+        guard let index = probes.firstIndex(where: { $0.number == number && $0.subject == id }) else { return false }
+        let probe = probes.remove(at: index)
+        guard probe.bootID == bootID else { return false }
+        health.probeSucceeded()
+        for asker in probe.askers {
+            guard let address = local.table[asker]?.address else { continue }
+            local.outbox.send([.clear(subject: id, bootID: bootID, incarnation: incarnation)], to: address)
+        }
+        return true
+    }
+
+    /// The subject of the probe that this member was asked to relay; nil if it was asked for none.
+    func subject(of number: UInt32, relayedBy relay: PeerID) -> PeerID? {
+        probes.first { $0.number == number && $0.relays.contains(relay) }?.subject
+    }
+
+    /// A relay lives and did not reach the subject.
+    mutating func nackReceived(_ number: UInt32) {
+        guard let index = probes.firstIndex(where: { $0.number == number }) else { return }
+        probes[index].nacks += 1
+    }
+
+    /// What a connection meant for its probe.
+    enum Connection {
+        /// The probe goes on, or there is none.
+        case undecided
+        case failed(Probe, MemberTable.Entry)
+        /// The process answered: only datagrams do not get through.
+        case answered(Probe, incarnation: UInt32)
+        /// A process of another boot answered: the table is what is wrong.
+        case otherBoot(PeerID)
+    }
+
+    mutating func connectFinished(
+        _ token: UInt64, _ outcome: Membership.ConnectOutcome, at now: MonotonicInstant, as local: inout LocalNode
+    ) -> Connection {
+        guard let index = probes.firstIndex(where: { UInt64($0.number) == token }) else { return .undecided }
+        let probe = probes[index]
+        switch outcome {
+        case .silent, .unreachable: return .undecided
+        case .accepted:
+            probes[index].evidence = .accepted
+            return .undecided
+        case .refused:
+            probes[index].evidence = .refused
+            guard probe.stage == .moreRelayed, let entry = local.table[probe.subject] else { return .undecided }
+            return .failed(probes.remove(at: index), entry)
+        case .answered(let boot):
+            guard boot == probe.bootID else {
+                probes.remove(at: index)
+                return .otherBoot(probe.subject)
+            }
+            guard let entry = local.table[probe.subject] else { return .undecided }
+            local.outbox.counters.probesByStream += 1
+            answeredByStream(probe.subject, at: now, as: &local)
+            return .answered(probe, incarnation: entry.member.incarnation)
+        }
+    }
+
+    private mutating func answeredByStream(_ id: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
+        var count: UInt8 = 0
+        local.table.update(id) {
+            $0.streamOnly = min(Self.streamOnlyMaxCount, $0.streamOnly + 1)
+            count = $0.streamOnly
+        }
+        if count >= 2 { local.setCondition(.udpBlocked, of: id) } else { followUps.append(id) }
+        ownStreamOnly += 1
+        guard ownStreamOnly >= Self.streamOnlyMax, !local.own.load.flags.contains(.udpBlocked) else { return }
+        local.setFlag(.udpBlocked, true, at: now)
+        local.outbox.effects.append(.notice(.datagramsBlocked))
+    }
+
+    /// A datagram answered one of this node: they get through.
+    mutating func datagramAnswered(at now: MonotonicInstant, as local: inout LocalNode) {
+        guard ownStreamOnly > 0 else { return }
+        ownStreamOnly = 0
+        if local.ownLoad.flags.contains(.udpBlocked) { local.setFlag(.udpBlocked, false, at: now) }
+    }
+
+    // MARK: For others
+
+    /// Pings `subject` for the member at `asker`, or says at once that it does not.
+    mutating func relay(
+        _ number: UInt32, subject: PeerID, for asker: PeerAddress, at now: MonotonicInstant, as local: inout LocalNode
+    ) {
+        guard subject != local.id, !relayed.isFull, let entry = local.table[subject] else {
+            if relayed.isFull { local.outbox.counters.dropped.relays += 1 }
+            local.outbox.send([.nack(number: number)], to: asker)
+            return
+        }
+        let own = local.nextNumber()
+        relayed.begin(
+            RelayedProbe(
+                number: own, subject: subject, askedNumber: number, asker: asker,
+                deadline: now + local.configuration.period * ProbeTiming.relayPatience))
+        local.outbox.send([.ping(local.pulse(own))], to: entry.address)
+    }
+
+    /// Tells the asker if this answers a probe for another.
+    mutating func relayAnswered(
+        _ number: UInt32, by id: PeerID, bootID: UInt64, incarnation: UInt32, as local: inout LocalNode
+    ) {
+        guard let done = relayed.answered(number, by: id) else { return }
+        local.outbox.send(
+            [.vouch(number: done.askedNumber, bootID: bootID, incarnation: incarnation)], to: done.asker)
+    }
+
+    /// Tells the askers of the probes that nobody answered in time.
+    mutating func expireRelayed(at now: MonotonicInstant, as local: inout LocalNode) {
+        for probe in relayed.expired(at: now) {
+            local.outbox.send([.nack(number: probe.askedNumber)], to: probe.asker)
+        }
+    }
+}
+
+/// How far this node trusts itself: 0 is well, each point stretches its waits by one (Lifeguard §IV-A).
+struct LocalHealth: Hashable, Sendable {
+    static let scoreMax = 7
+    private(set) var score = 0
+
+    /// Its waits are to be multiplied by this.
+    var multiplier: Int { score + 1 }
+
+    mutating func probeSucceeded() { score = max(0, score - 1) }
+    /// A probe failed and no relay said so much as "no": perhaps it is this node that is cut off or slow.
+    mutating func probeFailedInSilence() { score = min(Self.scoreMax, score + 1) }
+    mutating func wasAccused() { score = min(Self.scoreMax, score + 1) }
+    mutating func wasLate() { score = min(Self.scoreMax, score + 1) }
+}

@@ -1,0 +1,339 @@
+package import ClusterModel
+
+/// What this node knows of all members, itself included; keeps the sorted lists and the state hash in step.
+struct MemberTable: Sendable {
+    struct Entry: Sendable {
+        var member: Member
+        /// When a datagram of it came last.
+        var heardAt: MonotonicInstant?
+        /// Which of its addresses answered last.
+        var addressIndex: UInt8 = 0
+        /// Probes in a row that only a stream answered.
+        var streamOnly: UInt8 = 0
+        /// When it came back from the dead lately, to damp a flapper.
+        var returns = FlapCounter()
+        /// When it died or left, nil while it is up.
+        var downSince: MonotonicInstant?
+        /// Where it was reached last, else where it says.
+        var address: PeerAddress { member.metadata.address(at: Int(addressIndex)) }
+        var userWindow = UserWindow()
+        /// Version of this node's holdings that the member was sent last.
+        var holdingsTold: UInt32 = 0
+    }
+
+    /// Most members that are kept; for one more the oldest tombstone goes, and with none it is ignored.
+    ///
+    /// Bounds memory to about 16 MB.
+    static let membersMax = 16_384
+
+    /// Entries in chunks: nodes of a simulation that start from one table share all but the chunks that they change.
+    private var chunks: [[Entry?]] = []
+    private var places: [PeerID: Int32] = [:]
+    private var free: [Int32] = []
+    /// Alive and suspect, sorted, this node included.
+    private(set) var up: [PeerID] = []
+    /// With an accusation that is neither refuted nor decided, sorted.
+    private(set) var accused: [PeerID] = []
+    private(set) var suspicions: [PeerID: Suspicion] = [:]
+    private(set) var dead: [PeerID] = []
+    private(set) var left: [PeerID] = []
+    /// XOR over the members that are up of mix(id, boot, incarnation): equal tables, equal hashes.
+    private(set) var stateHash: UInt64 = 0
+    /// When `stateHash` changed last.
+    private(set) var changedAt: MonotonicInstant
+
+    init(at now: MonotonicInstant) { changedAt = now }
+
+    subscript(id: PeerID) -> Entry? {
+        guard let place = places[id] else { return nil }
+        return chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize]
+    }
+
+    // Parts of an entry that each datagram needs: a copy of the whole counts a dozen references up and down.
+
+    func load(of id: PeerID) -> LoadRecord? {
+        guard let place = places[id] else { return nil }
+        return chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize]?.member.load
+    }
+
+    func incarnation(of id: PeerID) -> UInt32? {
+        guard let place = places[id] else { return nil }
+        return chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize]?.member.incarnation
+    }
+
+    func bootID(of id: PeerID) -> UInt64? {
+        guard let place = places[id] else { return nil }
+        return chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize]?.member.bootID
+    }
+
+    static let chunkSize = 16
+
+    var count: Int { places.count }
+    var isFull: Bool { places.count >= Self.membersMax }
+
+    /// Changes an entry in place; neither state, boot nor incarnation.
+    mutating func update(_ id: PeerID, _ change: (inout Entry) -> Void) {
+        guard let place = places[id] else { return }
+        let (chunk, offset) = (Int(place) / Self.chunkSize, Int(place) % Self.chunkSize)
+        if var entry = chunks[chunk][offset] {
+            chunks[chunk][offset] = nil
+            change(&entry)
+            chunks[chunk][offset] = entry
+        }
+    }
+
+    /// Puts `entry` in the place of the member's former one, which it must not be older than.
+    mutating func set(_ entry: Entry, at now: MonotonicInstant) {
+        let id = entry.member.id
+        let before = self[id]
+        if let known = before?.member {
+            precondition(
+                (known.bootID, known.incarnation) <= (entry.member.bootID, entry.member.incarnation),
+                """
+                \(id) goes back from boot \(known.bootID), incarnation \(known.incarnation) \
+                to \(entry.member.bootID), \(entry.member.incarnation)
+                """)
+        }
+        store(entry)
+        move(id, from: before?.member.state, to: entry.member.state)
+        let change = Self.term(before?.member) ^ Self.term(entry.member)
+        if change != 0 {
+            stateHash ^= change
+            changedAt = now
+        }
+    }
+
+    private mutating func store(_ entry: Entry) {
+        let id = entry.member.id
+        if let place = places[id] {
+            chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize] = entry
+        } else if let place = free.popLast() {
+            places[id] = place
+            chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize] = entry
+        } else {
+            if chunks.last.map({ $0.count == Self.chunkSize }) ?? true { chunks.append([]) }
+            let chunk = chunks.count - 1
+            places[id] = Int32(chunk * Self.chunkSize + chunks[chunk].count)
+            chunks[chunk].append(entry)
+        }
+    }
+
+    mutating func forget(_ id: PeerID, at now: MonotonicInstant) {
+        guard let gone = self[id], let place = places.removeValue(forKey: id) else { return }
+        chunks[Int(place) / Self.chunkSize][Int(place) % Self.chunkSize] = nil
+        free.append(place)
+        setSuspicion(nil, of: id)
+        move(id, from: gone.member.state, to: nil)
+        let term = Self.term(gone.member)
+        if term != 0 {
+            stateHash ^= term
+            changedAt = now
+        }
+    }
+
+    // MARK: What neither lists nor hash depend on
+
+    mutating func updateLoad(_ load: LoadRecord, of id: PeerID, at written: MonotonicInstant) {
+        update(id) {
+            $0.member.load = load
+            $0.member.loadAt = written
+        }
+    }
+
+    mutating func updateHoldings(_ holdings: CacheSummary, of id: PeerID) { update(id) { $0.member.holdings = holdings } }
+
+    /// Notes that the peer has been sent this node's holdings in their present version.
+    mutating func holdingsTold(_ version: UInt32, to id: PeerID) { update(id) { $0.holdingsTold = version } }
+
+    mutating func setSuspicion(_ suspicion: Suspicion?, of id: PeerID) {
+        if let suspicion {
+            if suspicions.updateValue(suspicion, forKey: id) == nil { accused.insertSorted(id) }
+        } else if suspicions.removeValue(forKey: id) != nil {
+            accused.removeSorted(id)
+        }
+    }
+
+    mutating func updateSuspicion(_ id: PeerID, _ change: (inout Suspicion) -> Void) {
+        guard var suspicion = suspicions[id] else { return }
+        change(&suspicion)
+        suspicions[id] = suspicion
+    }
+
+    /// Whether a user record is new; marks it as seen.
+    mutating func admitUserRecord(_ sequence: UInt32, from id: PeerID) -> Bool {
+        var isNew = false
+        update(id) { isNew = $0.userWindow.admit(sequence) }
+        return isNew
+    }
+
+    /// All members sorted by id.
+    var members: [Member] { chunks.joined().compactMap { $0?.member }.sorted { $0.id < $1.id } }
+
+    /// All ids, in no order that depends on anything but the order in which they were added.
+    var ids: [PeerID] { chunks.joined().compactMap { $0?.member.id } }
+
+    /// Place of a member in `up`.
+    func place(of id: PeerID) -> Int? { up.place(of: id) }
+
+    /// Whether one more has room; the oldest tombstone goes for it when the table is full.
+    mutating func makeRoom(at now: MonotonicInstant) -> Bool {
+        guard isFull else { return true }
+        let oldest = (dead + left).min { (self[$0]?.downSince ?? now) < (self[$1]?.downSince ?? now) }
+        guard let oldest else { return false }
+        forget(oldest, at: now)
+        return true
+    }
+
+    /// Takes out the down that have been remembered long enough.
+    mutating func forgetOld(before instant: MonotonicInstant, at now: MonotonicInstant) {
+        for id in dead + left where (self[id]?.downSince ?? now) < instant { forget(id, at: now) }
+    }
+
+    private mutating func move(_ id: PeerID, from before: Member.State?, to after: Member.State?) {
+        guard before != after else { return }
+        let wasUp = before == .alive || before == .suspect
+        let isUp = after == .alive || after == .suspect
+        if wasUp, !isUp { up.removeSorted(id) }
+        if !wasUp, isUp { up.insertSorted(id) }
+        switch before {
+        case .dead: dead.removeSorted(id)
+        case .left: left.removeSorted(id)
+        case .alive, .suspect, nil: break
+        }
+        switch after {
+        case .dead: dead.insertSorted(id)
+        case .left: left.insertSorted(id)
+        case .alive, .suspect, nil: break
+        }
+        precondition(
+            up.count + dead.count + left.count == places.count,
+            "\(up.count) up, \(dead.count) dead and \(left.count) departed are not \(places.count) members")
+    }
+
+    static func term(_ member: Member?) -> UInt64 {
+        guard let member, member.isUp else { return 0 }
+        return SplitMix64.mix(
+            SplitMix64.mix(SplitMix64.mix(member.id.rawValue) ^ member.bootID) &+ UInt64(member.incarnation))
+    }
+}
+
+/// What records do to the table.
+///
+/// Order within one boot: a higher incarnation of alive beats everything but left; suspect beats alive and dead beats
+/// both at the same incarnation; left is final. A higher boot beats any of them.
+extension MemberTable {
+    /// What an alive record changed.
+    enum Arrival: Hashable, Sendable {
+        /// It is as old as what is known, or older.
+        case notNew
+        /// The table has no room for another member.
+        case refused
+        case joined(Member)
+        case renewed(from: Member, to: Member)
+    }
+
+    /// Takes a member's own word; an accusation of the member ends with it.
+    mutating func admit(_ alive: AliveRecord, at now: MonotonicInstant) -> Arrival {
+        guard var entry = self[alive.id] else {
+            guard makeRoom(at: now) else { return .refused }
+            var load = LoadRecord()
+            load.slots = alive.metadata.slots
+            let member = Member(
+                id: alive.id, bootID: alive.bootID, incarnation: alive.incarnation, state: .alive,
+                metadata: alive.metadata, load: load)
+            set(Entry(member: member), at: now)
+            return .joined(member)
+        }
+        let before = entry.member
+        guard alive.bootID >= before.bootID else { return .notNew }
+        if alive.bootID > before.bootID {
+            entry = Entry(member: before)
+            entry.member.load = LoadRecord()
+            entry.member.load.slots = alive.metadata.slots
+            entry.member.loadAt = nil
+        } else {
+            guard before.state != .left, alive.incarnation > before.incarnation else { return .notNew }
+        }
+        entry.member.bootID = alive.bootID
+        entry.member.incarnation = alive.incarnation
+        entry.member.metadata = alive.metadata
+        entry.member.state = .alive
+        entry.member.condition = entry.member.condition == .stalled ? .well : entry.member.condition
+        entry.downSince = nil
+        entry.addressIndex = before.metadata == alive.metadata ? entry.addressIndex : 0
+        if before.state == .dead, alive.bootID == before.bootID { entry.returns.note(at: now) }
+        setSuspicion(nil, of: alive.id)
+        set(entry, at: now)
+        return .renewed(from: before, to: entry.member)
+    }
+
+    /// Marks a member as suspect; `isStalled` if its kernel accepts connections.
+    mutating func suspect(_ before: Entry, isStalled: Bool, at now: MonotonicInstant) -> Member {
+        var entry = self[before.member.id] ?? before
+        entry.member.state = .suspect
+        if isStalled { entry.member.condition = .stalled }
+        set(entry, at: now)
+        return entry.member
+    }
+
+    /// Marks a member as dead or gone; an accusation of it ends.
+    mutating func takeDown(
+        _ before: Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
+    ) -> Member {
+        precondition(state == .dead || state == .left, "\(claim.subject) is taken down to \(state)")
+        var entry = before
+        entry.member.state = state
+        entry.member.condition = .well
+        entry.member.incarnation = max(entry.member.incarnation, claim.incarnation)
+        entry.downSince = now
+        setSuspicion(nil, of: claim.subject)
+        set(entry, at: now)
+        return entry.member
+    }
+}
+
+/// A sorted list of distinct members.
+extension [PeerID] {
+    mutating func insertSorted(_ id: PeerID) {
+        let place = firstPlace(notBelow: id)
+        if place < count, self[place] == id { return }
+        insert(id, at: place)
+    }
+
+    mutating func removeSorted(_ id: PeerID) {
+        let place = firstPlace(notBelow: id)
+        if place < count, self[place] == id { remove(at: place) }
+    }
+
+    func place(of id: PeerID) -> Int? {
+        let place = firstPlace(notBelow: id)
+        return place < count && self[place] == id ? place : nil
+    }
+
+    private func firstPlace(notBelow id: PeerID) -> Int {
+        var (low, high) = (0, count)
+        while low < high {
+            let middle = (low + high) / 2
+            if self[middle] < id { low = middle + 1 } else { high = middle }
+        }
+        return low
+    }
+}
+
+/// A table of members that many nodes of one process start from, and share as long as they do not change it.
+package struct MemberCensus: Sendable {
+    var table: MemberTable
+
+    package init(_ members: [(id: PeerID, bootID: UInt64, metadata: MemberMetadata)], at now: MonotonicInstant) {
+        table = MemberTable(at: now)
+        for (id, bootID, metadata) in members {
+            var load = LoadRecord()
+            load.slots = metadata.slots
+            table.set(
+                MemberTable.Entry(
+                    member: Member(
+                        id: id, bootID: bootID, incarnation: 0, state: .alive, metadata: metadata, load: load)),
+                at: now)
+        }
+    }
+}

@@ -1,0 +1,86 @@
+package import ClusterModel
+package import Gossip
+internal import Interfaces
+package import SwiftProtobuf
+internal import Tasks
+
+/// Lists the live peers and opens streams to them.
+package protocol PeerDialer: AnyObject, Sendable {
+    var selfID: PeerID { get }
+    /// Members that answer and whose transfers do not stall, without this node, by id.
+    var livePeers: [Member] { get }
+    /// Opens a stream to a live peer.
+    func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
+    /// What a node is called, for people.
+    func name(of peer: PeerID) -> String
+}
+
+extension PeerDialer {
+    /// Makes a unary call: sends one request and returns the one response.
+    ///
+    /// - Throws: `PeerCallError.timedOut` after `timeout`, or the error of the link.
+    package func call<Response: Message>(
+        _ service: PeerService, at peer: PeerID, _ request: some Message, timeout: Duration = PeerCalls.defaultTimeout,
+        returning: Response.Type = Response.self
+    ) async throws -> Response {
+        try await withStream(service, to: peer, timeout: timeout) { stream in
+            try await stream.send(request)
+            await stream.finish()
+            return try await stream.receive(Response.self)
+        }
+    }
+
+    /// Makes a streaming call, which ends when `body` returns, the task is cancelled or `timeout` has passed.
+    package func withStream<Value: Sendable>(
+        _ service: PeerService, to peer: PeerID, priority: StreamPriority? = nil, timeout: Duration,
+        _ body: @escaping @Sendable (any PeerStream) async throws -> Value
+    ) async throws -> Value {
+        try await withTimeLimit(timeout, orThrow: PeerCallError.timedOut(service, peer)) {
+            try await self.open(service, to: peer, priority: priority ?? service.priority).use(body)
+        }
+    }
+
+    /// Makes a streaming call of unlimited length; it fails when the link's pings go unanswered.
+    package func withStream<Value>(
+        _ service: PeerService, to peer: PeerID, _ body: (any PeerStream) async throws -> Value
+    ) async throws -> Value {
+        try await open(service, to: peer).use(body)
+    }
+
+    /// Opens a stream that outlives the calling scope; the caller must reset it.
+    package func open(_ service: PeerService, to peer: PeerID) async throws -> any PeerStream {
+        try await open(service, to: peer, priority: service.priority)
+    }
+
+    /// Whether `localhost` means the same machine to all live nodes: they reach each other over loopback.
+    package var sharesLoopback: Bool {
+        livePeers.allSatisfy { $0.address.host.hasPrefix("127.") || $0.address.host == "::1" }
+    }
+
+    /// Whether the peer answers, as far as this node knows; it is live itself.
+    package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeers.contains { $0.id == peer } }
+}
+
+/// Opens a stream for a caller that may give up before the link is there.
+///
+/// A link to a peer that does not answer takes seconds to fail, and all callers share that one dial, which none of them can
+/// cancel. So the wait has a task of its own, which ends with the dial, and the caller keeps its own time limit.
+func openUnlessCancelled(_ open: @escaping @Sendable () async throws -> any PeerStream) async throws -> any PeerStream {
+    let opened = Promise<any PeerStream>()
+    let dial = Task {
+        do {
+            let stream = try await open()
+            if !opened.fulfil(stream) { stream.reset() }
+        } catch {
+            opened.fail(error)
+        }
+    }
+    do {
+        return try await opened.value
+    } catch {
+        dial.cancel()
+        // The stream may have come in the same moment.
+        if !opened.fail(error) { try? opened.outcome?.get().reset() }
+        throw error
+    }
+}

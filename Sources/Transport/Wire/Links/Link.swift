@@ -1,0 +1,253 @@
+internal import ClusterModel
+internal import Logging
+internal import Sodium
+internal import UVLoop
+
+/// One TCP connection to a peer with its protocol state and what waits for it.
+///
+/// Lives on the loop's thread.
+final class Link {
+    /// Names the link within the node.
+    let number: UInt64
+    let isDialer: Bool
+    /// What was dialed, or where the connection came from.
+    let address: PeerAddress
+    let started: ContinuousClock.Instant
+    var connection: TCPConnection?
+    var machine: LinkMachine
+    /// Set once the handshake is over.
+    private(set) var peer: PeerID?
+    private(set) var bootID: UInt64 = 0
+    private(set) var protocolVersion: UInt8 = 0
+    var lastHeard: ContinuousClock.Instant
+    var isPingPending = false
+    /// The connection is up; the handshake may not be over.
+    var isConnected = false
+    /// Whether the socket is read; not while there is no room.
+    var isReading = false
+    /// Since when there are no streams; nil while there are some.
+    var idleSince: ContinuousClock.Instant?
+    /// Either side has said that it opens no more streams.
+    var isLeaving = false
+    /// Why the link is over.
+    var failure: WireError?
+    /// Streams of the link by their number on it.
+    var handles: [UInt32: UInt64] = [:]
+    /// Tasks that wait until the link is established or over.
+    var dialWaiters: [CheckedContinuation<Void, Never>] = []
+
+    init(
+        number: UInt64, isDialer: Bool, address: PeerAddress, connection: consuming TCPConnection, machine: LinkMachine,
+        now: ContinuousClock.Instant
+    ) {
+        self.number = number
+        self.isDialer = isDialer
+        self.address = address
+        self.connection = consume connection
+        self.machine = machine
+        started = now
+        lastHeard = now
+    }
+
+    /// The handshake is over.
+    func establish(peer: PeerID, bootID: UInt64, protocolVersion: UInt8, at now: ContinuousClock.Instant) {
+        self.peer = peer
+        self.bootID = bootID
+        self.protocolVersion = protocolVersion
+        idleSince = now
+    }
+
+    var isUsable: Bool { failure == nil && !isLeaving && peer != nil }
+
+    /// Wakes the tasks that wait for the handshake.
+    func wakeDialers() {
+        let woken = dialWaiters
+        dialWaiters = []
+        for waiter in woken { waiter.resume() }
+    }
+
+    /// What the link is and has moved; nil before its handshake is over.
+    func report(at now: ContinuousClock.Instant) -> LinkReport? {
+        guard let peer, let algorithm = machine.algorithm else { return nil }
+        return LinkReport(
+            peer: peer, address: address, isDialer: isDialer, cipher: algorithm.description,
+            age: started.duration(to: now), openStreams: handles.count, sent: machine.sent,
+            received: machine.received)
+    }
+
+    /// Which of two links between one pair of nodes both nodes keep: that which the smaller id dialed.
+    func isPreferred(own: PeerID) -> Bool {
+        guard let peer else { return false }
+        return isDialer == (own < peer)
+    }
+}
+
+/// A link's bytes: from its socket through the cipher to streams, and back.
+///
+/// Everything here runs inside the actor that owns the link; callbacks find the link again by its number.
+extension Link {
+    /// Reads until there is no room, and hands on what follows.
+    func startReading(in links: isolated PeerLinks) {
+        connection?.preferLatency(unsentBytesMax: Int32(WireLimits.unsentBytesMax))
+        isReading = true
+        let number = number
+        do {
+            try connection?.startReading(into: { [weak links] in
+                // A link that is over has no connection that reads; what is lent then is never filled.
+                links?.assumeIsolated { $0.room(of: number) } ?? ReadRoom(ByteBlock(capacity: 1), from: 0)
+            }) { [weak links] event in
+                links?.assumeIsolated { $0.table[number]?.read(event, in: $0) }
+            }
+        } catch {
+            links.over(self, error.description)
+        }
+    }
+
+    private func read(_ event: TCPConnection.ReadEvent, in links: isolated PeerLinks) {
+        switch event {
+        case .filled(let count):
+            lastHeard = links.now
+            isPingPending = false
+            machine.filled(count)
+            advance(in: links)
+        case .bytes: preconditionFailure("bytes from a connection that reads into blocks")
+        case .end: links.over(self, "the peer closed the connection")
+        case .failed(let error): links.over(self, error.description)
+        }
+    }
+
+    /// Takes all steps that are possible with what was read.
+    private func advance(in links: isolated PeerLinks) {
+        do {
+            steps: while failure == nil {
+                switch try machine.next() {
+                case .waiting: break steps
+                case .events(let events): handle(events, in: links)
+                case .open(let batch):
+                    if offload(batch, in: links, { $0.open() }, then: { $0.opened(batch, in: $1) }) { break steps }
+                    batch.open()
+                    handle(try machine.opened(batch), in: links)
+                }
+            }
+            pump(in: links)
+        } catch {
+            links.over(self, fault: error)
+        }
+        watchRoom(in: links)
+    }
+
+    private func opened(_ batch: RecordBatch, in links: isolated PeerLinks) {
+        do {
+            handle(try machine.opened(batch), in: links)
+        } catch {
+            return links.over(self, fault: error)
+        }
+        advance(in: links)
+    }
+
+    /// Hands events on until one of them ends the link.
+    func handle(_ events: [LinkMachine.Event], in links: isolated PeerLinks) {
+        for event in events where failure == nil { links.handle(event, on: self) }
+    }
+
+    /// Reads only while there is room: the kernel's buffers fill, and the peer has to wait.
+    private func watchRoom(in links: isolated PeerLinks) {
+        guard failure == nil, isReading == machine.isInboundFull else { return }
+        if isReading {
+            connection?.stopReading()
+            isReading = false
+        } else {
+            startReading(in: links)
+        }
+    }
+
+    /// Hands a batch to another thread if that is worth it; false when it is not, and nothing happens.
+    private func offload(
+        _ batch: RecordBatch, in links: isolated PeerLinks, _ work: @escaping @Sendable (RecordBatch) -> Void,
+        then done: @escaping @Sendable (Link, isolated PeerLinks) -> Void
+    ) -> Bool {
+        guard links.configuration.usesCipherThreads, batch.textBytes >= WireLimits.offloadedBytesMin else {
+            return false
+        }
+        let number = number
+        links.loop.offload {
+            work(batch)
+        } then: { [weak links] in
+            links?.assumeIsolated { links in
+                guard let link = links.table[number] else { return }
+                done(link, links)
+            }
+        }
+        return true
+    }
+
+    /// Seals and writes what is due, as long as the kernel takes it.
+    func pump(in links: isolated PeerLinks) {
+        guard failure == nil else { return }
+        do {
+            try writeHandshake(in: links)
+            while failure == nil, let batch = links.fill(self) {
+                if sealElsewhere(batch, in: links) { return }
+                try sealAndWrite(batch, in: links)
+            }
+        } catch {
+            links.over(self, fault: error)
+        }
+    }
+
+    private func sealElsewhere(_ batch: RecordBatch, in links: isolated PeerLinks) -> Bool {
+        offload(batch, in: links) {
+            $0.seal()
+        } then: {
+            $0.sealed(batch, in: $1)
+        }
+    }
+
+    private func sealAndWrite(_ batch: RecordBatch, in links: isolated PeerLinks) throws {
+        batch.seal()
+        try machine.sealed(batch)
+        try write(batch, in: links)
+    }
+
+    /// A batch is back; the next one, if it is large, is sealed while this one is written.
+    private func sealed(_ batch: RecordBatch, in links: isolated PeerLinks) {
+        do {
+            try machine.sealed(batch)
+            let next = links.fill(self)
+            guard failure == nil else { return }
+            let isGone = next.map { sealElsewhere($0, in: links) } ?? false
+            try write(batch, in: links)
+            guard let next, !isGone else { return }
+            try sealAndWrite(next, in: links)
+            pump(in: links)
+        } catch {
+            links.over(self, fault: error)
+        }
+    }
+
+    private func write(_ batch: RecordBatch, in links: isolated PeerLinks) throws(UVError) {
+        let number = number
+        let block = batch.block
+        let isWritten = try connection?.write(block, count: batch.end) { [weak links] error in
+            links?.assumeIsolated { links in
+                links.pool.give(block)
+                links.table[number]?.written(error, in: links)
+            }
+        }
+        if isWritten == true { links.pool.give(block) }
+    }
+
+    private func writeHandshake(in links: isolated PeerLinks) throws(UVError) {
+        let bytes = machine.takeHandshakeOutput()
+        guard !bytes.isEmpty else { return }
+        let number = number
+        try connection?.write(bytes) { [weak links] error in
+            links?.assumeIsolated { $0.table[number]?.written(error, in: $0) }
+        }
+    }
+
+    private func written(_ error: UVError?, in links: isolated PeerLinks) {
+        if let error { return links.over(self, error.description) }
+        pump(in: links)
+    }
+}

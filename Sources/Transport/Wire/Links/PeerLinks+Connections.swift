@@ -1,0 +1,282 @@
+internal import Admission
+internal import ClusterKeys
+package import ClusterModel
+internal import Logging
+internal import UVLoop
+
+/// Links: how they begin and end, and what is known of them.
+extension PeerLinks {
+    func accepted(_ basket: ConnectionBasket) {
+        guard let connection = basket.take() else { return }
+        guard !stopped, let remote = try? connection.remoteAddress(), makeRoomForStranger(from: remote.host),
+            table.count < WireLimits.linksMax
+        else {
+            journal.counted.handshakesRefused += 1
+            return  // The connection closes as its owner goes.
+        }
+        do {
+            let machine = try LinkMachine(
+                role: .listener, configuration: handshakeConfiguration(for: PeerAddress(remote)), pool: pool)
+            let link = add(connection, machine, address: PeerAddress(remote), isDialer: false)
+            link.startReading(in: self)
+        } catch {
+            logger.error("cannot accept peers", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// Whether one more connection may start its handshake; if too many are pending, one of them is evicted.
+    ///
+    /// An address with more pending handshakes than `source` loses its oldest at once. Otherwise the victim gets some time
+    /// first, so that many nodes that connect together do not evict each other.
+    private func makeRoomForStranger(from source: String) -> Bool {
+        let pending = table.strangers
+        guard pending.count >= WireLimits.pendingHandshakesMax else { return true }
+        var queue = EvictionQueue()
+        for link in pending { queue.insert(EvictionQueue.Entry(number: link.number, source: link.address.host)) }
+        guard let victim = queue.victim, let oldest = table[victim.number],
+            queue.count(from: victim.source) > queue.count(from: source) + 1
+                || oldest.started.duration(to: now) >= WireLimits.patienceWithStrangers
+        else { return false }
+        journal.counted.handshakesTimedOut += 1
+        over(oldest, "too many handshakes wait")
+        return true
+    }
+
+    /// Starts a link to `address`; its `dialWaiters` are woken when it is established or over.
+    func dial(_ address: PeerAddress) throws -> Link {
+        guard table.count < WireLimits.linksMax else {
+            throw WireError.unreachable(address: address, reason: "\(WireLimits.linksMax) links are open already")
+        }
+        var started: Link?
+        do {
+            let connection = try TCPConnection(loop: loop)
+            let machine = try LinkMachine(
+                role: .dialer, configuration: handshakeConfiguration(for: address), pool: pool)
+            let link = add(connection, machine, address: address, isDialer: true)
+            started = link
+            let number = link.number
+            try link.connection?.connect(to: SocketAddress(address)) { [weak self] error in
+                self?.assumeIsolated { $0.connected(number, error) }
+            }
+            return link
+        } catch {
+            let failure = WireError.unreachable(address: address, reason: "\(error)")
+            if let started { fail(started, failure) }
+            throw failure
+        }
+    }
+
+    private func add(
+        _ connection: consuming TCPConnection, _ machine: LinkMachine, address: PeerAddress, isDialer: Bool
+    ) -> Link {
+        let link = Link(
+            number: nextNumber(), isDialer: isDialer, address: address, connection: connection, machine: machine,
+            now: now)
+        table.add(link)
+        watch.start(in: self)
+        return link
+    }
+
+    private func connected(_ number: UInt64, _ error: UVError?) {
+        guard let link = table[number] else { return }
+        if let error { return fail(link, .unreachable(address: link.address, reason: error.description)) }
+        link.isConnected = true
+        link.startReading(in: self)
+        link.pump(in: self)
+    }
+
+    /// Ends a link with the error that fits how far it had come.
+    func over(_ link: Link, _ reason: String) {
+        if let peer = link.peer {
+            fail(link, .linkBroken(peer: peer, reason: reason))
+        } else {
+            fail(link, .handshakeFailed(address: link.address, reason: reason))
+        }
+    }
+
+    /// Ends a link over what the peer sent, and counts what it was.
+    func over(_ link: Link, fault: any Error) {
+        switch fault {
+        case let fault as Handshake.Fault:
+            if fault == .wrongKey {
+                journal.counted.handshakesWithWrongKey += 1
+                if !link.isDialer {
+                    journal.warn(
+                        .connections,
+                        "\(link.address.host) is refused: it has another cluster key or cluster name, or is no node; "
+                            + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
+                        link.address.host)
+                }
+            } else if fault == .otherVersion {
+                journal.warn(
+                    .incompatibleVersion, "\(link.address.host) is refused: \(fault); run the same release on both nodes",
+                    link.address.host)
+            }
+            fail(link, .handshakeFailed(address: link.address, reason: fault.description))
+        case let fault as LinkFault:
+            if fault == .damaged { journal.counted.linksDamaged += 1 } else { journal.counted.linksViolated += 1 }
+            // By kind and not by its words: what a peer writes into frames must not make each line one of its own.
+            journal.warn(
+                fault == .damaged ? .damagedLinks : .violatedLinks, "peer link closed: \(fault)",
+                "\(link.address), peer \(link.peer.map { "\($0)" } ?? "?")")
+            over(link, fault.description)
+        default: over(link, "\(fault)")
+        }
+    }
+
+    func handle(_ event: LinkMachine.Event, on link: Link) {
+        switch event {
+        case .established(let peer, let bootID): established(link, peer, bootID)
+        case .stream(let event): handle(event, on: link)
+        }
+    }
+
+    private func established(_ link: Link, _ peer: PeerID, _ bootID: UInt64) {
+        guard peer != own else {
+            return fail(link, .handshakeFailed(address: link.address, reason: WireError.selfDialed))
+        }
+        let (ours, theirs) = (configuration.versions, link.machine.peerVersions)
+        guard let version = ours.negotiate(with: theirs) else {
+            let error = WireError.incompatibleVersion(address: link.address, own: ours, peer: theirs)
+            journal.warn(.incompatibleVersion, error.description, link.address.host)
+            // Send the last handshake message, so that the peer logs the mismatch too.
+            link.pump(in: self)
+            return fail(link, error)
+        }
+        link.establish(peer: peer, bootID: bootID, protocolVersion: version, at: now)
+        heardKeys.linkMade(
+            with: link.machine.key, to: peer, at: link.address, sealing: configuration.keys.entries[0].fingerprint,
+            now: now)
+        journal.counted.handshakesCompleted += 1
+        if link.isDialer { journal.noteDial(of: link.address, failure: nil) }
+        if let outdated = table.choose(link, own: own) {
+            fail(outdated, .linkBroken(peer: peer, reason: "the peer was restarted"))
+        }
+        link.wakeDialers()
+    }
+
+    /// Ends a link: closes the connection, breaks its streams, wakes everybody who waits for it.
+    ///
+    /// Harmless when over.
+    func fail(_ link: Link, _ error: WireError) {
+        guard link.failure == nil else { return }
+        link.failure = error
+        link.connection = nil
+        journal.counted.add(link)
+        table.remove(link)
+        if link.peer == nil {
+            journal.counted.handshakesFailed += 1
+            if link.isDialer { journal.noteDial(of: link.address, failure: error) }
+            if link.isDialer, link.isConnected { heardKeys.dialKeys.failed(at: link.address) }
+        } else if !link.isLeaving || !link.handles.isEmpty {
+            journal.counted.linksBroken += 1
+        }
+        for event in link.machine.streams.fail() { handle(event, on: link) }
+        link.wakeDialers()
+        logger.debug("peer link ended", metadata: ["peer": "\(link.address)", "reason": "\(error)"])
+    }
+
+    /// Why the last attempt to connect to an address failed; nil when it did not, or is forgotten.
+    package func dialFailure(at address: PeerAddress) -> WireError? { journal.dialFailures[address] }
+
+    /// The peer opens no more streams here: without streams there is nothing to keep the link for.
+    func peerLeaves(_ link: Link) {
+        link.isLeaving = true
+        table.standDown(link)
+        guard link.handles.isEmpty, let peer = link.peer else { return }
+        fail(link, .linkBroken(peer: peer, reason: "idle"))
+    }
+
+    /// Closes the links whose handshake used a key that is not among these, given by their ids.
+    ///
+    /// For a key that was taken out of the ring: who has only that one must not stay.
+    package func closeLinks(exceptUnder keyIDs: Set<UInt8>) {
+        for link in table.all {
+            guard let id = link.machine.clusterKeyID, let peer = link.peer, !keyIDs.contains(id) else { continue }
+            fail(link, .linkBroken(peer: peer, reason: "its cluster key was retired"))
+        }
+    }
+
+    /// The number of consecutive TCP retransmissions by peer; peers whose data is acknowledged in time are left out.
+    package func retransmissions() -> [PeerID: Int] {
+        var counts: [PeerID: Int] = [:]
+        for link in table.all {
+            let count = link.connection?.retransmissions ?? 0
+            if let peer = link.peer, count > counts[peer] ?? 0 { counts[peer] = count }
+        }
+        return counts
+    }
+
+    /// Resets all links to a peer, so that their streams fail at both ends without waiting for a timeout.
+    package func resetLinks(to peer: PeerID, reason: String) {
+        for link in table.all where link.peer == peer {
+            link.connection?.resetOnClose()
+            fail(link, .linkBroken(peer: peer, reason: reason))
+        }
+    }
+
+    /// What each link is and has moved, by peer and then by age.
+    package func linkReports() -> [LinkReport] {
+        table.all.compactMap { $0.report(at: now) }.sorted { ($0.peer, $1.age) < ($1.peer, $0.age) }
+    }
+}
+
+/// Bytes of all links together: the memory that they pass through, and the limit of what they send.
+extension PeerLinks {
+    /// Where a link's next bytes go.
+    func room(of number: UInt64) -> ReadRoom { table[number]?.machine.room() ?? ReadRoom(pool.take(), from: 0) }
+
+    /// The next records, unless the kernel has enough or others are being sealed.
+    func fill(_ link: Link) -> RecordBatch? {
+        guard let pending = link.connection?.pendingWriteBytes, pending < WireLimits.unsentBytesMax else { return nil }
+        var allowance = limiter?.allowance(at: now) ?? Int.max
+        let before = allowance
+        let (batch, events) = link.machine.fill(bulkAllowance: &allowance)
+        if limiter != nil {
+            limiter?.spend(before - allowance)
+            if allowance <= 0, link.machine.streams.isBulkWaiting { waitForAllowance() }
+        }
+        link.handle(events, in: self)
+        return link.failure == nil ? batch : nil
+    }
+
+    // MARK: Rate limit
+
+    /// Looks at all links again when the limit lets something pass.
+    private func waitForAllowance() {
+        guard !isWaitingForAllowance, let limiter else { return }
+        journal.counted.rateLimited += 1
+        do {
+            try limitTimer?.start(after: limiter.pause + .milliseconds(1))
+            isWaitingForAllowance = true
+        } catch {
+            logger.error("cannot wait for the rate limit", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// Links take turns at being the first.
+    func allowanceIsBack() {
+        isWaitingForAllowance = false
+        let numbers = table.numbers
+        let first = numbers.firstIndex { $0 > lastLimited } ?? 0
+        for number in numbers[first...] + numbers[..<first] {
+            guard let link = table[number] else { continue }
+            link.pump(in: self)
+            if !isWaitingForAllowance { lastLimited = number }
+        }
+    }
+}
+
+/// Carries a connection through a closure, which cannot take over what may not be copied.
+// @unchecked: filled and emptied on the loop's thread.
+final class ConnectionBasket: @unchecked Sendable {
+    private var connection: TCPConnection?
+
+    init(_ connection: consuming TCPConnection) { self.connection = consume connection }
+
+    /// The connection, once.
+    func take() -> TCPConnection? {
+        let taken = connection.take()
+        return taken
+    }
+}

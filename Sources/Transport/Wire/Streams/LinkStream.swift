@@ -1,0 +1,181 @@
+internal import ClusterModel
+internal import UVLoop
+
+/// A stream over a peer link.
+///
+/// What a task does with it happens inside the actor of the links. Letting go of the last reference ends it: after
+/// `finish()` what was sent still arrives, without it the peer sees a reset.
+final class LinkStream: PeerStream {
+    private let links: PeerLinks
+    private let handle: UInt64
+    let protocolVersion: UInt8
+    let traceparent: String
+
+    init(links: PeerLinks, handle: UInt64, protocolVersion: UInt8, traceparent: String) {
+        self.links = links
+        self.handle = handle
+        self.protocolVersion = protocolVersion
+        self.traceparent = traceparent
+    }
+
+    deinit {
+        links.onLoop { [handle] in
+            guard let entry = $0.streams.removeValue(forKey: handle) else { return }
+            entry.link.machine.streams.abandon(entry.id)
+            entry.leaveLink(in: $0)
+        }
+    }
+
+    func send(_ message: [UInt8]) async throws { try await send(message, in: links) }
+    func receive() async throws -> [UInt8]? { try await receive(in: links) }
+    func finish() async { await finish(in: links) }
+    func linkRate() async -> LinkRate? { await linkRate(in: links) }
+
+    func reset() {
+        links.onLoop { [handle] in
+            guard let entry = $0.streams[handle] else { return }
+            entry.link.machine.streams.reset(entry.id)
+            // Waiting tasks of this side get an error.
+            $0.streams[handle]?.wakeReader()
+            $0.streams[handle]?.wakeWriters()
+            entry.leaveLink(in: $0)
+        }
+    }
+
+    private func finish(in links: isolated PeerLinks) {
+        guard let entry = links.streams[handle] else { return }
+        entry.link.machine.streams.finish(entry.id)
+        entry.link.pump(in: links)
+    }
+
+    private func linkRate(in links: isolated PeerLinks) -> LinkRate? {
+        // A limit of ours is as good as a slow link.
+        if let limiter = links.limiter { return LinkRate(bytesPerSecond: Double(limiter.rate), isLowerBound: false) }
+        return links.streams[handle]?.link.connection?.deliveryRate.map {
+            LinkRate(bytesPerSecond: $0.bytesPerSecond, isLowerBound: $0.isLowerBound)
+        }
+    }
+
+    // MARK: Out
+
+    private func send(_ message: [UInt8], in links: isolated PeerLinks) async throws {
+        guard message.count <= PeerStreamLimits.messageBytesMax else {
+            throw WireError.messageTooLong(bytes: message.count, bytesMax: PeerStreamLimits.messageBytesMax)
+        }
+        while true {
+            guard let entry = links.streams[handle] else { throw WireError.stopped }
+            try Task.checkCancellation()
+            if entry.link.failure != nil { throw entry.ended }
+            if entry.link.machine.streams.hasRoom(entry.id) {
+                guard entry.link.machine.streams.send(message, on: entry.id) else { throw entry.ended }
+                links.journal.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
+                return entry.link.pump(in: links)
+            }
+            try await waitForRoom(in: links)
+        }
+    }
+
+    private func waitForRoom(in links: isolated PeerLinks) async throws {
+        let ticket = links.nextNumber()
+        try await withTaskCancellationHandler {
+            try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
+                guard !Task.isCancelled, links.streams[handle] != nil else {
+                    return continuation.resume(throwing: CancellationError())
+                }
+                links.streams[handle]?.writers.append((ticket, continuation))
+            }
+        } onCancel: {
+            links.onLoop { [handle] in $0.streams[handle]?.cancelWriter(ticket) }
+        }
+    }
+
+    // MARK: In
+
+    private func receive(in links: isolated PeerLinks) async throws -> [UInt8]? {
+        while true {
+            try Task.checkCancellation()
+            guard let entry = links.streams[handle] else { throw WireError.stopped }
+            switch entry.link.machine.streams.take(entry.id) {
+            case .message(let bytes):
+                links.journal.counted.count(service: entry.service) { $0.bytesIn += UInt64(bytes.count) }
+                entry.link.pump(in: links)  // Credit may be due.
+                return bytes
+            case .end: return nil
+            case .reset: throw entry.ended
+            case .nothingYet: try await waitForMessage(in: links)
+            }
+        }
+    }
+
+    private func waitForMessage(in links: isolated PeerLinks) async throws {
+        let ticket = links.nextNumber()
+        try await withTaskCancellationHandler {
+            try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
+                guard !Task.isCancelled, let entry = links.streams[handle] else {
+                    return continuation.resume(throwing: CancellationError())
+                }
+                guard entry.reader == nil else {
+                    return continuation.resume(throwing: WireError.concurrentReceive(service: entry.service))
+                }
+                links.streams[handle]?.reader = (ticket, continuation)
+            }
+        } onCancel: {
+            links.onLoop { [handle] in $0.streams[handle]?.cancelReader(ticket) }
+        }
+    }
+}
+
+/// A stream of this node: which link it is on, and the tasks that wait for it.
+///
+/// Lives on the loop's thread.
+struct StreamEntry {
+    let link: Link
+    /// The stream's number on the link.
+    let id: UInt32
+    let service: String
+    let priority: StreamPriority
+    var reader: (ticket: UInt64, continuation: CheckedContinuation<Void, any Error>)?
+    var writers: [(ticket: UInt64, continuation: CheckedContinuation<Void, any Error>)] = []
+
+    /// Wakes the reader.
+    mutating func wakeReader() {
+        reader?.continuation.resume()
+        reader = nil
+    }
+
+    /// Wakes all writers; each looks for room again.
+    mutating func wakeWriters() {
+        let woken = writers
+        writers = []
+        for writer in woken { writer.continuation.resume() }
+    }
+
+    /// Ends a writer's wait with `CancellationError`; harmless when it was woken.
+    mutating func cancelWriter(_ ticket: UInt64) {
+        guard let index = writers.firstIndex(where: { $0.ticket == ticket }) else { return }
+        writers.remove(at: index).continuation.resume(throwing: CancellationError())
+    }
+
+    /// Ends the reader's wait with `CancellationError`; harmless when it was woken.
+    mutating func cancelReader(_ ticket: UInt64) {
+        guard let waiting = reader, waiting.ticket == ticket else { return }
+        reader = nil
+        waiting.continuation.resume(throwing: CancellationError())
+    }
+
+    /// Why nothing more can be sent or received.
+    var ended: WireError {
+        if let failure = link.failure, !link.machine.streams.isResetByPeer(id) { return failure }
+        guard let peer = link.peer else { return .stopped }
+        return link.machine.streams.isReset(id)
+            ? .streamReset(service: service, peer: peer) : .streamClosed(service: service, peer: peer)
+    }
+
+    /// Frees the stream's place on its link, which may have nothing to do then.
+    func leaveLink(in links: isolated PeerLinks) {
+        link.handles[id] = nil
+        link.pump(in: links)
+        guard link.handles.isEmpty, link.failure == nil else { return }
+        link.idleSince = links.now
+    }
+}
