@@ -22,7 +22,7 @@ package struct ExecutionService: Sendable {
 
     package let executor: Executor
     let dialer: any PeerDialer
-    /// The clients of this node's own builds that are behind an asker; nil when they have gone.
+    /// The clients of this node's own builds that are behind a requester; nil when they have gone.
     let clients: @Sendable (Requester) async -> (any StepSession)?
 
     package init(
@@ -228,10 +228,7 @@ final class StepEventQueue: Sendable {
     }
 
     private func sendWaiting(to stream: any PeerStream) async throws {
-        let events = waiting.withLock { waiting in
-            defer { waiting = [] }
-            return waiting
-        }
+        let events = waiting.withLock { exchange(&$0, with: []) }
         for event in events { try await stream.send(event) }
     }
 }
