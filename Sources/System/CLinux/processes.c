@@ -17,7 +17,6 @@
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
-#include <sys/xattr.h>
 #include <unistd.h>
 
 // The thread that writes "0" moves itself, which takes no lock of the whole machine (cgroup_procs_write_start).
@@ -72,7 +71,7 @@ static int become(const struct linux_spawn_request *request) {
         if (dup2(moved[i], i) < 0) return errno;
     if (syscall(SYS_close_range, 3, ~0U, CLOSE_RANGE_CLOEXEC) < 0) return errno;
     if (restore_descriptor_limit() < 0) return errno;
-    execve(request->path, request->arguments, request->environment);
+    execve(request->path, (char *const *)request->arguments, (char *const *)request->environment);
     return errno;
 }
 
@@ -99,8 +98,9 @@ __attribute__((noreturn, no_sanitize("address", "thread"))) static void be_born(
     for (;;) syscall(SYS_exit, 127);
 }
 
-// As spawn_here, but born in another control group. Only clone3 can do that, and glibc 2.36 has no function for it; the child
-// must not return from syscall(2) on a stack that it shares, so the call is made here.
+// Like spawn_here, but starts the child in another cgroup. Only clone3 can do that, and glibc 2.36 has no wrapper for it. A
+// child that shares our memory cannot return from syscall(2), so the call is made in assembly. The portable version below
+// copies the page tables: 7 ms of CPU time instead of 0.1 ms for a parent with 200 MB RSS, and a short step takes 30 ms.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     _Alignas(16) char stack[64 << 10];
     struct birth birth = {.request = request, .error = 0};
@@ -181,11 +181,8 @@ int linux_sealed_program(const char *name, const void *bytes, size_t count) {
     return -error;
 }
 
-int linux_has_attributes(int file) { return flistxattr(file, NULL, 0) > 0; }
-
 int linux_reap(int pidfd) {
     siginfo_t info = {0};
-    // It may have to wait: a tracer such as strace sees the end of a process before its parent does.
     while (waitid(P_PIDFD, (id_t)pidfd, &info, WEXITED) < 0)
         if (errno != EINTR) return -errno;
     return info.si_code == CLD_EXITED ? info.si_status : 128 + info.si_status;

@@ -1,4 +1,4 @@
-internal import ClusterCache
+internal import Files
 package import Gossip
 package import Scheduler
 internal import Solver
@@ -57,7 +57,7 @@ package actor MachineSampler {
         }
         fresh.memoryFree = Self.memoryFree(KernelText.content(of:)) ?? 0
         let wasLow = disk.isLow
-        fresh.diskFree = Self.diskFree(at: root).map { disk.told($0) } ?? 0
+        fresh.diskFree = FileSystem.freeBytes(at: root).map { disk.told($0) } ?? 0
         if disk.isLow != wasLow || fresh.isNews(after: told) { told = fresh }
         return told
     }
@@ -73,11 +73,6 @@ package actor MachineSampler {
         let machine = content("/proc/meminfo").flatMap { KernelText.memoryAvailable(meminfo: $0) }
         let groups = MemoryGroup.around(cgroup: content("/proc/self/cgroup") ?? "")
         return (groups.compactMap { $0.free(content) } + [machine].compactMap(\.self)).min()
-    }
-
-    /// Bytes that the file system of `path` still takes; nil when it cannot be asked.
-    package static func diskFree(at path: String) -> UInt64? {
-        GarbageCollector.space(at: path).map { UInt64($0.free) }
     }
 }
 
