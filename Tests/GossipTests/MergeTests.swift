@@ -13,17 +13,17 @@ struct MergeTests {
     ) -> StateMessage.Entry {
         StateMessage.Entry(
             state: state, alive: Bench.alive(peer, boot: boot, incarnation: incarnation), load: load ?? LoadRecord(),
-            loadAge: load == nil ? StateMessage.Entry.ageUnknown : 100, holdings: CodecTests.holdings)
+            loadAge: load == nil ? StateMessage.Entry.ageUnknown : 100, holdings: GossipCodecTests.holdings)
     }
 
     private static func state(_ entries: [StateMessage.Entry], from sender: PeerID = two) -> [UInt8] {
         StateMessage(sender: sender, bootID: 10, entries: entries).encoded()
     }
 
-    private func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [Record])] {
+    private func sends(_ effects: [Membership.Effect]) throws -> [(to: PeerAddress, records: [GossipRecord])] {
         try effects.compactMap { effect in
             guard case .send(let bytes, let address) = effect else { return nil }
-            return (address, try Codec.decode(bytes))
+            return (address, try GossipCodec.decode(bytes))
         }
     }
 
@@ -42,7 +42,7 @@ struct MergeTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: Claim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
     // MARK: Merging
@@ -59,7 +59,7 @@ struct MergeTests {
             #expect(bench.node.member(id)?.load.running == 3)
             #expect(bench.node.member(id)?.loadAge(at: bench.now) == .seconds(1))
         }
-        #expect(bench.node.member(Self.two)?.holdings == CodecTests.holdings)
+        #expect(bench.node.member(Self.two)?.holdings == GossipCodecTests.holdings)
         #expect(bench.node.member(Self.three)?.holdings == CacheSummary())
     }
 
