@@ -41,9 +41,9 @@ struct BenchNode {
             random: SplitMix64(seed: UInt64(number)), now: .zero)
         let shell = MembershipShell(
             membership: membership, links: links,
-            surroundings: MembershipShell.Surroundings(
+            dependencies: MembershipShell.Dependencies(
                 origin: setup.origin, wallClock: { MembershipShell.systemWallClock },
-                lookUpSeeds: { seeds }, takeBootID: { BootID.make(unixSeconds: 1_000, after: $0) },
+                lookUpSeeds: { seeds }, advanceBootID: { BootID.make(unixSeconds: 1_000, after: $0) },
                 start: { work in Task { await work() } }),
             logger: logger)
         await links.setHandler { _, _, stream in

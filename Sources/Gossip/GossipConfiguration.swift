@@ -19,7 +19,7 @@ package struct GossipConfiguration: Sendable {
     /// The same when too few confirm the accusation, before the share that grows with the cluster.
     package var suspicionPeriodsMax = 4.0
     /// How long dead and departed members are remembered; the dead are tried again all the while.
-    package var tombstoneLifetime: Duration = .seconds(24 * 3_600)
+    package var tombstoneTTL: Duration = .seconds(24 * 3_600)
     /// Time after the start in which a node that is alone retries its seeds without backoff.
     package var seedTimeout: Duration = .zero
     /// Rate at which news and repairs by datagram may leave, in bytes per second; bursts are twice as long.

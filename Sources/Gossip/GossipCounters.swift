@@ -92,24 +92,24 @@ package struct GossipFootprint: Hashable, Sendable {
     package var relayedProbes = 0
     package var exchanges = 0
     /// Records on their way, by class.
-    package var membershipNews = 0
-    package var loadNews = 0
-    package var userNews = 0
+    package var membershipBroadcasts = 0
+    package var loadBroadcasts = 0
+    package var userBroadcasts = 0
 }
 
 extension Membership {
     package var footprint: GossipFootprint {
-        let news = local.outbox.dissemination.counts
+        let updates = local.outbox.dissemination.counts
         return GossipFootprint(
             members: local.table.count, suspicions: local.table.suspicions.count, probes: detector.prober.probes.count,
-            relayedProbes: detector.prober.relayed.underWay.count, exchanges: antiEntropy.count,
-            membershipNews: news[0], loadNews: news[1], userNews: news[2])
+            relayedProbes: detector.prober.relayed.active.count, exchanges: antiEntropy.count,
+            membershipBroadcasts: updates[0], loadBroadcasts: updates[1], userBroadcasts: updates[2])
     }
 
     /// Most members that a table takes.
     package static var membersMax: Int { MemberTable.membersMax }
     /// Most user records that wait to be sent.
-    package static var userNewsMax: Int { Dissemination.userItemsMax }
+    package static var userBroadcastsMax: Int { Dissemination.userItemsMax }
     /// Most probes for others that are under way.
     package static var relayedProbesMax: Int { RelayedProbes.countMax }
 }

@@ -25,7 +25,7 @@ extension Membership {
         case exchangeRequested(token: UInt64, [UInt8])
         /// This node's load; `sequence` and the flags that the membership sets itself are filled in here.
         case loadChanged(LoadRecord)
-        case holdingsChanged(CacheSummary)
+        case cacheSummaryChanged(CacheSummary)
         /// Root over the cache maps that this node knows; equal maps have equal roots.
         case mapRootChanged(UInt32)
         case draining(Bool)
@@ -40,7 +40,7 @@ extension Membership {
         case sendDirect([UInt8], to: PeerID)
         /// The answer to `.bootWanted`: from here on all that this node sends is sealed under this boot id, which is
         /// written down.
-        case bootTaken(UInt64)
+        case bootIDAdvanced(UInt64)
         /// Says good-bye; `.leaveFinished` follows.
         case leave
     }
@@ -73,7 +73,7 @@ extension Membership {
         /// Another process uses this node's identity under this boot id: take a higher one and say `.bootTaken`.
         ///
         /// Until then the others take the other process for this node.
-        case bootWanted(above: UInt64)
+        case bootIDNeeded(above: UInt64)
         /// The leave has been told; the process may end.
         case leaveFinished
     }

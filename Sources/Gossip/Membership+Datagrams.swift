@@ -6,11 +6,11 @@ extension Membership {
         guard local.stage != .waiting else { return }
         local.outbox.counters.received.datagrams += 1
         local.outbox.counters.received.bytes += UInt64(bytes.count)
-        guard origin.id != local.id else { return heardOwnIdentity(origin) }
+        guard origin.id != local.id else { return handleOwnIdentity(origin) }
         if let known = local.table.bootID(of: origin.id), known > origin.bootID {
-            return answerOldBoot(of: origin, known: known, bytes: bytes.count)
+            return replyToOldBoot(of: origin, known: known, bytes: bytes.count)
         }
-        detector.heardFrom(origin, at: now, as: &local)
+        detector.recordContact(origin, at: now, as: &local)
         let records: [GossipRecord]
         do throws(CodecError) {
             records = try GossipCodec.decode(bytes)
@@ -20,11 +20,11 @@ extension Membership {
             return
         }
         var questions = 0
-        let questionsMax = local.table.isExpected(origin) ? GossipCodec.questionsMax : GossipCodec.questionsFromElsewhereMax
+        let requestsMax = local.table.isExpected(origin) ? GossipCodec.requestsMax : GossipCodec.unverifiedRequestsMax
         for record in records {
-            if record.isQuestion {
+            if record.needsReply {
                 questions += 1
-                guard questions <= questionsMax else {
+                guard questions <= requestsMax else {
                     local.outbox.counters.dropped.questions += 1
                     continue
                 }
@@ -33,7 +33,7 @@ extension Membership {
         }
     }
 
-    private mutating func answerOldBoot(of origin: Origin, known: UInt64, bytes: Int) {
+    private mutating func replyToOldBoot(of origin: Origin, known: UInt64, bytes: Int) {
         local.outbox.counters.dropped.oldBoot += 1
         // Alive behind a copy of itself, it hears nothing that is sent to its identity. Shorter than any ping.
         guard bytes >= GossipCodec.pingBytes else { return }
@@ -44,11 +44,11 @@ extension Membership {
     /// `bytes` is the length of the datagram that the record came in.
     private mutating func apply(_ record: GossipRecord, of bytes: Int, from origin: Origin, at now: MonotonicInstant) {
         switch record {
-        case .ping(let pulse): pingReceived(pulse, bytes: bytes, from: origin, at: now)
-        case .ack(let incarnation, let pulse, let seenAt):
-            local.learn(pulse, of: origin, at: now)
-            detector.answered(pulse.number, incarnation: incarnation, by: origin, at: now, as: &local)
-            if pulse.stateHash != local.table.stateHash { antiEntropy.repair(origin, pulse, at: now, as: &local) }
+        case .ping(let payload): pingReceived(payload, bytes: bytes, from: origin, at: now)
+        case .ack(let incarnation, let payload, let seenAt):
+            local.learn(payload, of: origin, at: now)
+            detector.answered(payload.number, incarnation: incarnation, by: origin, at: now, as: &local)
+            if payload.stateHash != local.table.stateHash { antiEntropy.repair(origin, payload, at: now, as: &local) }
             if let seenAt { local.wasSeen(at: seenAt, by: origin.id, now) }
         case .echo(let number, let incarnation, let seenAt):
             detector.answered(number, incarnation: incarnation, by: origin, at: now, as: &local)
@@ -67,28 +67,28 @@ extension Membership {
         case .clear(local.id, let boot, _):
             if boot > local.bootID { antiEntropy.repairByStream(with: origin, at: now, as: &local) }
         case .clear(let subject, let boot, let incarnation):
-            detector.showedLife(subject, bootID: boot, incarnation: incarnation, at: now, as: &local)
-        case .alive(let alive): heard(alive, at: now)
+            detector.handleAlive(subject, bootID: boot, incarnation: incarnation, at: now, as: &local)
+        case .alive(let alive): receive(alive, at: now)
         case .refute(let id, let boot, let incarnation):
-            heardRefutation(of: id, bootID: boot, incarnation: incarnation, at: now)
+            handleRefutation(of: id, bootID: boot, incarnation: incarnation, at: now)
         case .buckets(let hashes): antiEntropy.bucketsReceived(hashes, from: origin, at: now, as: &local)
-        case .bucket(let index, let count, let standings):
-            bucketReceived(index, of: count, standings, from: origin, at: now)
+        case .bucket(let index, let count, let statuses):
+            bucketReceived(index, of: count, statuses, from: origin, at: now)
         case .want(let ids): antiEntropy.wanted(ids, by: origin, at: now, as: &local)
-        case .claim(let claim): heard(claim, at: now)
+        case .claim(let claim): receive(claim, at: now)
         case .load(let id, let boot, let load, let age):
-            local.learn(load, of: id, bootID: boot, age: age, passingOn: true, at: now)
-        case .holdings(let holdings): local.learn(holdings, of: origin.id, bootID: origin.bootID)
+            local.learn(load, of: id, bootID: boot, age: age, rebroadcast: true, at: now)
+        case .cacheSummary(let cacheSummary): local.learn(cacheSummary, of: origin.id, bootID: origin.bootID)
         case .user(let user): local.learn(user, at: now)
         case .direct(let bytes): local.deliverDirect(bytes, from: origin)
         }
     }
 
-    private mutating func pingReceived(_ pulse: ProbePayload, bytes: Int, from origin: Origin, at now: MonotonicInstant) {
-        local.learn(pulse, of: origin, at: now)
-        local.answer(pulse, to: origin, bytes: bytes, at: now)
+    private mutating func pingReceived(_ payload: ProbePayload, bytes: Int, from origin: Origin, at now: MonotonicInstant) {
+        local.learn(payload, of: origin, at: now)
+        local.answer(payload, to: origin, bytes: bytes, at: now)
         // A stranger: its own question is the only sign that there is somebody.
-        guard !local.table.knows(origin) || pulse.stateHash != local.table.stateHash else { return }
-        antiEntropy.repair(origin, pulse, at: now, as: &local)
+        guard !local.table.knows(origin) || payload.stateHash != local.table.stateHash else { return }
+        antiEntropy.repair(origin, payload, at: now, as: &local)
     }
 }

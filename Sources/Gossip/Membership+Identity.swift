@@ -5,14 +5,14 @@ extension Membership {
     // MARK: Records of anybody
 
     /// Takes a member's own word; of this node itself it may be old, or another process's.
-    mutating func heard(_ alive: AliveRecord, passingOn passesOn: Bool = true, at now: MonotonicInstant) {
+    mutating func receive(_ alive: AliveRecord, rebroadcast rebroadcasts: Bool = true, at now: MonotonicInstant) {
         guard alive.id == local.id else {
-            return detector.heard(alive, passingOn: passesOn, at: now, as: &local)
+            return detector.receive(alive, rebroadcast: rebroadcasts, at: now, as: &local)
         }
-        if alive.bootID > local.bootID || local.isOfTwin(alive) {
-            heardOfTwin(bootID: alive.bootID, at: alive.metadata.address, now)
+        if alive.bootID > local.bootID || local.isFromClone(alive) {
+            handleClone(bootID: alive.bootID, at: alive.metadata.address, now)
         } else if alive.bootID < local.bootID {
-            if !own.metadata.isReached(at: alive.metadata.address) { twin.foundBefore(alive.metadata.address) }
+            if !own.metadata.isReached(at: alive.metadata.address) { identityConflict.recordPreviousAddress(alive.metadata.address) }
             // Somebody still believes in the boot before this one.
             local.announce(at: now)
         } else if alive.incarnation > local.ownIncarnation {
@@ -21,7 +21,7 @@ extension Membership {
     }
 
     /// A short word of a higher incarnation.
-    mutating func heardRefutation(of id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
+    mutating func handleRefutation(of id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
         guard id != local.id else {
             guard bootID == local.bootID, incarnation > local.ownIncarnation else { return }
             return local.raiseIncarnation(above: incarnation, at: now)
@@ -32,8 +32,8 @@ extension Membership {
         detector.refuted(member, incarnation: incarnation, at: now, as: &local)
     }
 
-    mutating func heard(_ claim: MemberClaim, at now: MonotonicInstant) {
-        if claim.subject == local.id { accused(claim, at: now) } else { detector.heard(claim, at: now, as: &local) }
+    mutating func receive(_ claim: MemberClaim, at now: MonotonicInstant) {
+        if claim.subject == local.id { accused(claim, at: now) } else { detector.receive(claim, at: now, as: &local) }
     }
 
     /// Another table says that a member which is up here is dead: the accused is asked.
@@ -61,59 +61,59 @@ extension Membership {
     }
 
     /// What another table says of this node.
-    mutating func hearOfSelf(_ standing: MemberStatus, from origin: Origin, at now: MonotonicInstant) {
-        guard standing.bootID == local.bootID else {
+    mutating func handleOwnStatus(_ status: MemberStatus, from origin: Origin, at now: MonotonicInstant) {
+        guard status.bootID == local.bootID else {
             // Only the whole record says where the other process is.
-            if standing.bootID < local.bootID {
+            if status.bootID < local.bootID {
                 local.announce(at: now)
             } else {
                 antiEntropy.exchangeOnce(with: origin.id, at: now, as: &local)
             }
             return
         }
-        if standing.incarnation > local.ownIncarnation {
-            local.raiseIncarnation(above: standing.incarnation, at: now)
-        } else if standing.state == .dead || standing.incarnation < local.ownIncarnation {
+        if status.incarnation > local.ownIncarnation {
+            local.raiseIncarnation(above: status.incarnation, at: now)
+        } else if status.state == .dead || status.incarnation < local.ownIncarnation {
             local.announce(at: now)
         }
     }
 
     // MARK: Two processes with this node's identity
 
-    mutating func heardOwnIdentity(_ origin: Origin) {
+    mutating func handleOwnIdentity(_ origin: Origin) {
         local.outbox.counters.dropped.ownIdentity += 1
-        if origin.bootID >= local.bootID { reportTwin(at: origin.source) }
+        if origin.bootID >= local.bootID { reportClone(at: origin.source) }
     }
 
-    private mutating func reportTwin(at address: PeerAddress) {
-        guard twin.report() else { return }
+    private mutating func reportClone(at address: PeerAddress) {
+        guard identityConflict.report() else { return }
         local.outbox.effects.append(.notice(.identityConflict(address)))
     }
 
-    mutating func heardOfTwin(bootID theirs: UInt64, at address: PeerAddress, _ now: MonotonicInstant) {
+    mutating func handleClone(bootID theirs: UInt64, at address: PeerAddress, _ now: MonotonicInstant) {
         precondition(theirs >= local.bootID, "boot \(theirs) is taken for a rival of boot \(local.bootID)")
         guard local.stage == .running else { return }
-        reportTwin(at: address)
-        guard !twin.awaitsBoot(above: theirs) else { return }
+        reportClone(at: address)
+        guard !identityConflict.awaitsBoot(above: theirs) else { return }
         let isLower = own.address < address
-        switch twin.answer(
+        switch identityConflict.answer(
             to: address, sharesBoot: theirs == local.bootID, ownsLowerAddress: isLower, at: now,
             period: local.configuration.period)
         {
         case .defend:
-            twin.bootWanted(above: theirs)
-            local.outbox.effects.append(.bootWanted(above: theirs))
+            identityConflict.bootIDNeeded(above: theirs)
+            local.outbox.effects.append(.bootIDNeeded(above: theirs))
         case .giveUp:
             local.enter(.left)
-            local.outbox.effects.append(.notice(.identityGivenUp(address)))
+            local.outbox.effects.append(.notice(.identityRelinquished(address)))
         }
     }
 
     /// This node goes on under a higher boot id, as if it had restarted.
-    mutating func bootTaken(_ boot: UInt64, at now: MonotonicInstant) {
-        guard local.takeBoot(boot, at: now) else { return }
-        twin.bootTaken()
+    mutating func bootIDAdvanced(_ boot: UInt64, at now: MonotonicInstant) {
+        guard local.advanceBootID(boot, at: now) else { return }
+        identityConflict.bootIDAdvanced()
         // Its datagrams may be blocked by what others took for its end; a stream is not.
-        if let peer = local.pickUp(1).first { antiEntropy.exchange(with: peer, at: now, as: &local) }
+        if let peer = local.randomLiveMembers(1).first { antiEntropy.exchange(with: peer, at: now, as: &local) }
     }
 }

@@ -19,7 +19,7 @@ package struct Membership: Sendable {
     var detector = FailureDetector()
     var antiEntropy = AntiEntropy()
     var joining: JoinSchedule
-    var twin: IdentityConflict
+    var identityConflict: IdentityConflict
     var schedule: ProbeSchedule
 
     var nextRoundAt: MonotonicInstant?
@@ -40,17 +40,17 @@ package struct Membership: Sendable {
     /// known at once.
     package init(
         configuration: GossipConfiguration, id: PeerID, bootID: UInt64, metadata: MemberMetadata,
-        remembered: [MemberSnapshot] = [], census: MemberCensus? = nil, random: SplitMix64, now: MonotonicInstant
+        remembered: [MemberSnapshot] = [], sharedTable: SharedMemberTable? = nil, random: SplitMix64, now: MonotonicInstant
     ) throws(GossipConfigurationError) {
         if let fault = configuration.fault { throw fault }
         try metadata.validate()
         local = LocalNode(
             configuration: configuration, id: id, bootID: bootID, metadata: metadata,
-            table: census?.table ?? MemberTable(at: now), random: random, at: now)
+            table: sharedTable?.table ?? MemberTable(at: now), random: random, at: now)
         schedule = ProbeSchedule(period: configuration.period, wallClockOffset: configuration.wallClockOffset, id: id)
         joining = JoinSchedule(remembered: remembered, own: id)
         seedDeadline = now + configuration.seedTimeout
-        twin = IdentityConflict(startedAt: now)
+        identityConflict = IdentityConflict(startedAt: now)
     }
 
     // MARK: View
@@ -105,7 +105,7 @@ package struct Membership: Sendable {
             default: return []
             }
         }
-        noticeLateness(at: now)
+        detectPause(at: now)
         switch event {
         case .join(let seeds): join(seeds, at: now)
         case .seedsResolved(let addresses): seedsResolved(addresses, at: now)
@@ -126,30 +126,30 @@ package struct Membership: Sendable {
         case .exchangeFailed(let id): exchangeFailed(antiEntropy.end(id), at: now)
         case .exchangeRequested(let token, let bytes): exchangeRequested(token, bytes, at: now)
         case .loadChanged(let load): local.changeLoad(load, at: now)
-        case .holdingsChanged(let holdings): local.changeHoldings(holdings)
+        case .cacheSummaryChanged(let cacheSummary): local.updateCacheSummary(cacheSummary)
         case .mapRootChanged(let root): local.mapRoots.change(to: root, at: now)
         case .draining(let draining): local.setFlag(.draining, draining, at: now)
         case .metadataChanged(let metadata): local.changeMetadata(metadata, at: now)
         case .wallClockRead(let offset): schedule.wallClockRead(offset: offset, id: local.id)
         case .publish(let bytes, let isUrgent): local.publish(bytes, isUrgent: isUrgent, at: now)
         case .sendDirect(let bytes, let peer): local.sendDirect(bytes, to: peer)
-        case .bootTaken(let boot): bootTaken(boot, at: now)
+        case .bootIDAdvanced(let boot): bootIDAdvanced(boot, at: now)
         case .leave: leave(at: now)
         }
         arm(at: now)
         return local.outbox.effects
     }
 
-    private mutating func noticeLateness(at now: MonotonicInstant) {
+    private mutating func detectPause(at now: MonotonicInstant) {
         guard let armed = armedAt, now - armed > local.configuration.period / 4 else { return }
         let late = now - armed
         armedAt = nil
-        local.outbox.effects.append(.notice(.loopWasLate(late)))
+        local.outbox.effects.append(.notice(.eventLoopStalled(late)))
         detector.prober.health.wasLate()
         local.outbox.counters.stalls += 1
         stalledUntil = now + local.configuration.period * Self.stalledPeriods
         local.setFlag(.stalled, true, at: now)
-        detector.wasStopped(for: late, at: now, as: &local)
+        detector.compensatePause(for: late, at: now, as: &local)
     }
 
     private mutating func runDue(at now: MonotonicInstant) {
@@ -165,7 +165,7 @@ package struct Membership: Sendable {
         }
         detector.advanceProbes(at: now, as: &local)
         detector.prober.expireRelayed(at: now, as: &local)
-        detector.judge(at: now, as: &local)
+        detector.processSuspicions(at: now, as: &local)
         if let due = nextRoundAt, due <= now { startRound(at: now) }
         if local.stage == .running { contactSeeds(at: now) }
         if let due = local.outbox.nextPushAt, due <= now { local.push(at: now) }
@@ -178,11 +178,11 @@ package struct Membership: Sendable {
         nextRoundAt = schedule.start(ofRound: round + Int64(detector.prober.health.multiplier))
         guard local.stage == .running else { return }
         for purpose in antiEntropy.expired(at: now) { exchangeFailed(purpose, at: now) }
-        let tombstoneLifetime = local.configuration.tombstoneLifetime.nanoseconds
-        local.table.forgetOld(
-            before: MonotonicInstant(nanoseconds: now.nanoseconds &- tombstoneLifetime), at: now)
+        let tombstoneTTL = local.configuration.tombstoneTTL.nanoseconds
+        local.table.expireTombstones(
+            before: MonotonicInstant(nanoseconds: now.nanoseconds &- tombstoneTTL), at: now)
         detector.prober.startRound(round, at: now, as: &local)
-        if local.ownLoad.flags.contains(.udpBlocked), round % 2 == 0, let peer = local.pickUp(1).first {
+        if local.ownLoad.flags.contains(.udpBlocked), round % 2 == 0, let peer = local.randomLiveMembers(1).first {
             // Streams are what it has: they bring the news that datagrams would.
             antiEntropy.exchange(with: peer, at: now, as: &local)
         }
@@ -194,7 +194,7 @@ package struct Membership: Sendable {
             local.enter(.left)
             local.outbox.effects.append(.leaveFinished)
         case .running:
-            local.sayGoodbye(at: now)
+            local.announceLeave(at: now)
             detector.prober.endOwn()
             // Long enough for the pushes and for a probe to be answered with the news.
             leaveAt = local.table.up.isEmpty ? now : now + local.configuration.period
@@ -216,7 +216,7 @@ package struct Membership: Sendable {
         consider(detector.prober.nextAt(period: local.configuration.period))
         // A node that leaves judges nobody: what `runDue` passes over must not wake it, or it wakes for ever.
         if local.stage == .running {
-            consider(detector.judgeAt)
+            consider(detector.nextSuspicionDeadline)
             consider(joining.nextAt)
         }
         guard let soonest, soonest != armedAt else { return }

@@ -34,7 +34,7 @@ struct KeyExchangeTests {
         effects.compactMap { if case .exchange(let number, _, _, _) = $0 { number } else { nil } }
     }
 
-    private func finished(_ effects: [Rotation.Effect]) -> [KeyOrderError?] {
+    private func finished(_ effects: [Rotation.Effect]) -> [KeyCommandError?] {
         effects.compactMap { if case .finish(_, let error) = $0 { .some(error) } else { nil } }
     }
 
@@ -91,7 +91,7 @@ struct KeyExchangeTests {
             var node = node(.of(2))
             var effects =
                 event
-                ? node.handle(.otherKey(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(1_000))
+                ? node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(1_000))
                 : node.handle(.timer(peers(7...7, isUp: isUp)), at: Self.moment(1_000))
             var tries = 0
             while let number = numbers(effects).first, tries < 9 {
@@ -111,23 +111,23 @@ struct KeyExchangeTests {
     @Test func `who seals with another key is asked once in two seconds`() {
         var node = node()
         func ask(_ milliseconds: Int64) -> [UInt64] {
-            let effects = node.handle(.otherKey(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(milliseconds))
+            let effects = node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(milliseconds))
             fail(&node, effects, at: milliseconds)
             return asked(effects)
         }
         #expect(ask(1_000) == [7] && ask(2_999).isEmpty && ask(3_000) == [7])
         // One exchange with a peer at a time.
-        _ = node.handle(.otherKey(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
-        #expect(asked(node.handle(.otherKey(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
+        _ = node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
+        #expect(asked(node.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(19_000))).isEmpty)
     }
 
     @Test func `peers that were asked are remembered up to a bound`() {
         var node = node()
         for peer in UInt64(1)...20_000 {
-            let effects = node.handle(.otherKey(PeerID(rawValue: peer), Self.address(1)), at: Self.moment(1_000))
+            let effects = node.handle(.keyMismatch(PeerID(rawValue: peer), Self.address(1)), at: Self.moment(1_000))
             fail(&node, effects, at: 1_000)
         }
-        #expect(node.askedAt.count <= 16_384)
+        #expect(node.lastRequestAt.count <= 16_384)
     }
 
     @Test func `what a peer answers is learnt, and it agrees when it has what this node has`() throws {
@@ -169,7 +169,7 @@ struct KeyExchangeTests {
         var keyless = node(Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false))
         let effects =
             keyless.handle(.timer(peers(1...3)), at: Self.moment(1_000))
-            + keyless.handle(.otherKey(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
+            + keyless.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
         #expect(asked(effects).isEmpty && wake(effects) == nil)
     }
 
@@ -220,7 +220,7 @@ struct KeyExchangeTests {
         #expect(finished(node.handle(.timer(shown), at: Self.moment(31_000))).isEmpty && node.ring.sealing == 2)
         #expect(finished(node.handle(.timer(peers(1...1)), at: Self.moment(60_999))).isEmpty)
         let late = node.handle(.timer(peers(1...1)), at: Self.moment(61_000))
-        #expect(finished(late) == [.notEverywhere(.use, members: ["n1"])])
+        #expect(finished(late) == [.notPropagated(.use, members: ["n1"])])
         #expect(finished(node.handle(.timer([]), at: Self.moment(61_100))).isEmpty && node.command == nil)
     }
 
@@ -256,10 +256,10 @@ struct KeyExchangeTests {
     @Test func `a ring that could not be written down gives way to the last that was`() {
         var node = node()
         _ = node.handle(.ordered(token: 4, .install(.init(2))), at: Self.moment(1_000))
-        node.wasKept()
+        node.didPersist()
         #expect(finished(node.handle(.timer([]), at: Self.moment(1_100))) == [nil])
         _ = node.handle(.ordered(token: 5, .install(.init(3))), at: Self.moment(2_000))
-        #expect(finished(node.handle(.notKept, at: Self.moment(2_000))) == [.notKept])
+        #expect(finished(node.handle(.notPersisted, at: Self.moment(2_000))) == [.notPersisted])
         #expect(node.ring.serving == [1, 2])
     }
 }

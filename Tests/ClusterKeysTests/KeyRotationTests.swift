@@ -10,7 +10,7 @@ private struct Machines {
     var nodes: [Rotation]
     var away: Set<Int> = []
     var now = MonotonicInstant.zero + .seconds(1_000)
-    var finished: [Int: [KeyOrderError?]] = [:]
+    var finished: [Int: [KeyCommandError?]] = [:]
     var adopted: [Int] = []
     var exchanges = 0
 
@@ -47,7 +47,7 @@ private struct Machines {
                 handle(.exchangeAnswered(number: number, nodes[target].ring), by: index)
             case .adopt:
                 adopted[index] += 1
-                nodes[index].wasKept()
+                nodes[index].didPersist()
             case .finish(_, let error): finished[index, default: []].append(error)
             case .answer, .agreed, .wake: break
             }
@@ -94,7 +94,7 @@ struct KeyRotationTests {
             machines.now = machines.now + .seconds(1)
             machines.handle(.timer(peers(machines)), by: 0)
         }
-        #expect(machines.finished[0] == [.notEverywhere(.install, members: ["n2"])])
+        #expect(machines.finished[0] == [.notPropagated(.install, members: ["n2"])])
         #expect(machines.nodes[0].ring.sealing == 1 && machines.nodes[0].ring.inGrace.isEmpty)
         machines.away = []
         machines.handle(.ordered(token: 2, .rotate(fresh: .init(6))), by: 0)
@@ -110,11 +110,11 @@ struct KeyRotationTests {
         machines.run(5)
         #expect(machines.finished[0] == [nil] && machines.nodes[2].ring.serving == [1])
         machines.away = []
-        machines.handle(.otherKey(PeerID(rawValue: 2), Machines.address(2)), by: 1)
+        machines.handle(.keyMismatch(PeerID(rawValue: 2), Machines.address(2)), by: 1)
         #expect(machines.nodes[2].ring.serving == [5])
         // Once a sweep, whatever is heard.
         let before = machines.exchanges
-        for _ in 0..<9 { machines.handle(.otherKey(PeerID(rawValue: 2), Machines.address(2)), by: 1) }
+        for _ in 0..<9 { machines.handle(.keyMismatch(PeerID(rawValue: 2), Machines.address(2)), by: 1) }
         #expect(machines.exchanges == before)
     }
 
@@ -185,8 +185,8 @@ struct KeyRotationTests {
         var node = Rotation(ring: .of(), settings: .init(graceSeconds: 1))
         let moment = Rotation.Moment(now: .zero, unixSeconds: 1)
         _ = node.handle(.ordered(token: 4, .install(.init(2))), at: moment)
-        let effects = node.handle(.notKept, at: moment)
+        let effects = node.handle(.notPersisted, at: moment)
         #expect(node.ring.serving == [1])
-        guard case .finish(4, .notKept)? = effects.first else { return #expect(Bool(false), "\(effects)") }
+        guard case .finish(4, .notPersisted)? = effects.first else { return #expect(Bool(false), "\(effects)") }
     }
 }

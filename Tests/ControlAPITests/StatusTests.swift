@@ -84,7 +84,7 @@ struct StatusTests {
             #expect(error?.message.contains("a recording proxy as the network of steps is not supported") == true)
             let start = ContinuousClock.now
             _ = try await status
-            #expect(ContinuousClock.now - start < BuildRegistry.statusPatience / 2)
+            #expect(ContinuousClock.now - start < BuildRegistry.statusTimeout / 2)
         }
     }
 

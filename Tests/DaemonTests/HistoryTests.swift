@@ -75,10 +75,10 @@ struct HistoryTests {
             let holder = try #require(cluster.nodes.dropFirst().first(where: holds))
             let last = try #require(cluster.nodes.dropFirst().first { !holds($0) })
             // Nothing is missing yet.
-            #expect(await holder.history.renewCopies() && !holds(last))
+            #expect(await holder.history.repairReplicas() && !holds(last))
             await coordinator.stop(leaving: true)
             try await TestCluster.wait("the home has gone") { holder.cluster.livePeers.count == 1 }
-            #expect(await holder.history.renewCopies() && holds(last))
+            #expect(await holder.history.repairReplicas() && holds(last))
             await holder.stop(leaving: true)
             try await TestCluster.wait("the holder has gone") { last.cluster.livePeers.isEmpty }
             #expect(await last.history.entries(of: ["b"]).map(\.blobs) == [[log]])

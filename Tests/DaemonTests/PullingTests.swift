@@ -123,7 +123,7 @@ struct PullingTests {
             // What comes early never gets its turn on the link.
             dialer.opens = { service, priority in
                 guard service == .layer, priority == .prefetch else { return }
-                try await Task.sleep(for: TestCluster.patience * 10)
+                try await Task.sleep(for: TestCluster.timeout * 10)
             }
             let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.periodDefault)
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
@@ -139,7 +139,7 @@ struct PullingTests {
                 prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
                 capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
                 logger: known.logger, disk: known.disk)
-            let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
+            let outcome = try await withTimeLimit(TestCluster.timeout, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)
             }

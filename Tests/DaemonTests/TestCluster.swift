@@ -15,7 +15,7 @@ import Testing
 /// system for their steps.
 struct TestCluster: Sendable {
     /// Longest wait for something that ought to happen soon; this machine may be busy.
-    static let patience = Duration.seconds(60)
+    static let timeout = Duration.seconds(60)
 
     let root: String
     let nodes: [Node]
@@ -83,7 +83,7 @@ struct TestCluster: Sendable {
     /// Waits until a condition holds; fails after a while.
     static func wait(_ what: String, _ condition: () async throws -> Bool) async throws {
         let clock = ContinuousClock()
-        let deadline = clock.now + patience
+        let deadline = clock.now + timeout
         while try await !condition() {
             try #require(clock.now < deadline, "in vain: \(what)")
             try await clock.sleep(for: .milliseconds(5))

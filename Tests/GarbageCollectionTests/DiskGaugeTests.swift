@@ -43,20 +43,20 @@ struct DiskGaugeTests {
         var gauge = Self.gauge(total: 950, free: 50)
         var now: Int64 = 5
         func pause(at now: Int64) -> Int64? {
-            [DiskGauge.patience, 2 * DiskGauge.patience, 4 * DiskGauge.patience].first { pause in
+            [DiskGauge.backoffMin, 2 * DiskGauge.backoffMin, 4 * DiskGauge.backoffMin].first { pause in
                 gauge.needsCollection(for: 0, free: 50, below: Self.ceiling, now: now + pause)
                     && !gauge.needsCollection(for: 0, free: 50, below: Self.ceiling, now: now + pause - 1)
             }
         }
         for factor in [Int64(1), 2, 4] {
             gauge.collected(since: now, at: now, hasRoom: false)
-            #expect(pause(at: now) == factor * DiskGauge.patience)
-            now += factor * DiskGauge.patience
+            #expect(pause(at: now) == factor * DiskGauge.backoffMin)
+            now += factor * DiskGauge.backoffMin
         }
         gauge.noteWork()
-        #expect(pause(at: now - 4 * DiskGauge.patience) == DiskGauge.patience)
+        #expect(pause(at: now - 4 * DiskGauge.backoffMin) == DiskGauge.backoffMin)
         for _ in 0..<20 { gauge.collected(since: now, at: now, hasRoom: false) }
-        #expect(gauge.needsCollection(for: 0, free: 50, below: Self.ceiling, now: now + DiskGauge.patienceMax))
+        #expect(gauge.needsCollection(for: 0, free: 50, below: Self.ceiling, now: now + DiskGauge.backoffMax))
         gauge.collected(since: now, at: now, hasRoom: true)
         #expect(gauge.needsCollection(for: 0, free: 50, below: Self.ceiling, now: now))
     }

@@ -7,11 +7,11 @@ import Testing
 /// Builds that want the same repository at once.
 @Suite(.timeLimit(.minutes(1))) struct RepositoryStoreTests {
     private static func with(
-        patience: Duration, _ body: (_ store: RepositoryStore, _ scratch: String) async throws -> Void
+        timeout: Duration, _ body: (_ store: RepositoryStore, _ scratch: String) async throws -> Void
     ) async throws {
         let root = FileManager.default.temporaryDirectory.path + "/peerbuild-repositories-" + UUID().uuidString
         defer { try? FileManager.default.removeItem(atPath: root) }
-        try await body(try RepositoryStore(root: root, patience: patience), root + "/scratch")
+        try await body(try RepositoryStore(root: root, timeout: timeout), root + "/scratch")
     }
 
     /// A fetch that only makes the directory, after `work`.
@@ -32,7 +32,7 @@ import Testing
     @Test func `a build says what it waits for, leaves when it is cancelled, and another one's fetch goes on`()
         async throws
     {
-        try await Self.with(patience: .seconds(60)) { store, scratch in
+        try await Self.with(timeout: .seconds(60)) { store, scratch in
             let (begun, mayEnd, shown) = (Promise<Void>(), Promise<Void>(), Promise<String>())
             let first = try Self.need {
                 begun.fulfil(())
@@ -55,7 +55,7 @@ import Testing
     }
 
     @Test func `who has waited long enough fetches into a repository of its own`() async throws {
-        try await Self.with(patience: .milliseconds(1)) { store, scratch in
+        try await Self.with(timeout: .milliseconds(1)) { store, scratch in
             let (begun, mayEnd) = (Promise<Void>(), Promise<Void>())
             let first = try Self.need {
                 begun.fulfil(())

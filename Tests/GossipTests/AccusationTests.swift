@@ -71,7 +71,7 @@ struct AccusationTests {
     @Test func `who is dead here is confirmed, unless the accuser knows an older incarnation`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(Self.two, bootID: 10, incarnation: 1)], from: 4)
-        bench.takeDown(
+        bench.markDown(
             try #require(bench.node.local.table[Self.two]),
             by: MemberClaim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
         for (incarnation, isConfirmed) in [(UInt32(0), false), (1, true), (2, true)] {
@@ -214,14 +214,14 @@ struct AccusationTests {
             for accuser in UInt64(3)..<(2 + accusers) { _ = bench.receive([.confirm(Self.accuse(2))], from: accuser) }
             var made = try #require(suspicion(bench))
             made.becomePublic(at: bench.now)
-            made.lookEndsAt = bench.now + .seconds(60)
+            made.finalProbeEndsAt = bench.now + .seconds(60)
             bench.setSuspicion(made, of: Self.two)
             bench.now = bench.now + .milliseconds(1_500)
-            bench.showedLife(Self.two, bootID: 10, incarnation: 0, at: bench.now)
+            bench.handleAlive(Self.two, bootID: 10, incarnation: 0, at: bench.now)
             let after = try #require(suspicion(bench))
             #expect(abs((after.deadline(configuration, membersUp: 8) - began).inSeconds - expected) < 0.001)
-            #expect(after.lookEndsAt == nil && after.isPublic)
-            bench.showedLife(Self.two, bootID: 10, incarnation: 1, at: bench.now)
+            #expect(after.finalProbeEndsAt == nil && after.isPublic)
+            bench.handleAlive(Self.two, bootID: 10, incarnation: 1, at: bench.now)
             #expect(suspicion(bench) == nil && bench.node.member(Self.two)?.incarnation == 1)
         }
     }
@@ -258,13 +258,13 @@ struct AccusationTests {
             var bench = try Bench(peers: Array(2...8))
             _ = bench.receive([Self.suspect(by: 3, evidence)], from: 3)
             var known = try #require(suspicion(bench))
-            known.lookEndsAt = bench.now + .seconds(90)
+            known.finalProbeEndsAt = bench.now + .seconds(90)
             bench.setSuspicion(known, of: Self.two)
             bench.now = bench.now + .seconds(seconds)
             bench.accuse(try #require(bench.node.local.table[Self.two]), evidence: evidence, at: bench.now)
             let after = try #require(suspicion(bench))
             #expect(after.isOwn == isOwn && after.accusers == [PeerID(rawValue: 3), Bench.id])
-            #expect(after.lookEndsAt == nil)
+            #expect(after.finalProbeEndsAt == nil)
         }
     }
 
@@ -282,7 +282,7 @@ struct AccusationTests {
     @Test func `a member that came back from the dead is damped, one that restarted is not`() throws {
         for restarts in [false, true] {
             var bench = try Bench(peers: Array(2...8))
-            bench.takeDown(
+            bench.markDown(
                 try #require(bench.node.local.table[Self.two]),
                 by: MemberClaim(.dead, try #require(bench.node.member(Self.two)), by: Bench.id), to: .dead, at: bench.now)
             let boot: UInt64 = restarts ? 11 : 10

@@ -20,7 +20,7 @@ struct AnswerTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.markDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
     // MARK: Signs of life
@@ -32,9 +32,9 @@ struct AnswerTests {
         _ = bench.receive([.alive(alive)], from: 3)
         func address() -> PeerAddress? { bench.node.local.table[Self.two]?.address }
         _ = bench.receive([.nack(number: 1)], from: 2, boot: 11, source: Bench.address(22))
-        #expect(address() == Bench.address(2) && bench.node.local.table[Self.two]?.heardAt == nil)
+        #expect(address() == Bench.address(2) && bench.node.local.table[Self.two]?.lastContact == nil)
         _ = bench.receive([.nack(number: 1)], from: 2, source: Bench.address(22))
-        #expect(address() == Bench.address(22) && bench.node.local.table[Self.two]?.heardAt == bench.now)
+        #expect(address() == Bench.address(22) && bench.node.local.table[Self.two]?.lastContact == bench.now)
         _ = bench.receive([.nack(number: 1)], from: 2, source: Self.elsewhere)
         #expect(address() == Bench.address(22))
         _ = bench.receive([.nack(number: 1)], from: 2)
@@ -93,9 +93,9 @@ struct AnswerTests {
         _ = bench.receive(Array(repeating: Self.ping(bench), count: 20), from: 2, boot: 11)
         #expect(bench.node.counters.dropped.questions == 19)
         _ = bench.receive([relay], from: 2, boot: 11)
-        #expect(bench.node.counters.dropped.relays == 1 && bench.node.detector.prober.relayed.underWay.isEmpty)
+        #expect(bench.node.counters.dropped.relays == 1 && bench.node.detector.prober.relayed.active.isEmpty)
         _ = bench.receive([relay], from: 2)
-        #expect(bench.node.counters.dropped.relays == 1 && !bench.node.detector.prober.relayed.underWay.isEmpty)
+        #expect(bench.node.counters.dropped.relays == 1 && !bench.node.detector.prober.relayed.active.isEmpty)
     }
 
     /// Bytes of the datagram that asks for a relay from elsewhere.
@@ -107,7 +107,7 @@ struct AnswerTests {
             datagram += [200, UInt8(bytes - datagram.count - 2)]
             datagram += [UInt8](repeating: 0, count: bytes - datagram.count)
             _ = bench.handle(.datagram(datagram, from: source, sender: PeerID(rawValue: 3), bootID: 10))
-            #expect(bench.node.detector.prober.relayed.underWay.isEmpty != (isRelayed || source == Bench.address(3)))
+            #expect(bench.node.detector.prober.relayed.active.isEmpty != (isRelayed || source == Bench.address(3)))
         }
     }
 
@@ -123,20 +123,20 @@ struct AnswerTests {
             #expect(said.count == 1)
             return said.first
         }
-        let pulse = bench.node.local.pulse(7)
-        let ack = GossipRecord.ack(incarnation: 0, pulse, seenAt: Self.elsewhere)
+        let payload = bench.node.local.payload(7)
+        let ack = GossipRecord.ack(incarnation: 0, payload, seenAt: Self.elsewhere)
         let length = GossipCodec.encode(ack).count
         let echo = GossipRecord.echo(number: 7, incarnation: 0, seenAt: Self.elsewhere)
         #expect(try answer(length - 32) == ack && answer(length - 33) == echo && answer(0) == echo)
         // A stranger is not told where it was seen.
-        #expect(try answer(40, sender: 77) == .ack(incarnation: 0, pulse, seenAt: nil))
-        #expect(try answer(40, boot: 11) == .ack(incarnation: 0, pulse, seenAt: nil))
+        #expect(try answer(40, sender: 77) == .ack(incarnation: 0, payload, seenAt: nil))
+        #expect(try answer(40, boot: 11) == .ack(incarnation: 0, payload, seenAt: nil))
         // Nor is who knows.
         var load = LoadRecord()
-        load.flags = .addressDoubtful
+        load.flags = .addressMismatch
         load.sequence = 3
         bench.node.local.table.updateLoad(load, of: Self.two, at: bench.now)
-        #expect(try answer(4) == .ack(incarnation: 0, pulse, seenAt: nil))
+        #expect(try answer(4) == .ack(incarnation: 0, payload, seenAt: nil))
         #expect(try answer(3) == .echo(number: 7, incarnation: 0, seenAt: nil))
     }
 
@@ -188,20 +188,20 @@ struct AnswerTests {
         #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(refutation))
         #expect(try records(bench.receive([Self.ping(bench, hash: 1)], from: 2), to: 2).contains(refutation))
         #expect(
-            try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.farewell)))
+            try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.leaveClaim)))
         _ = bench.handle(.leave)
         settle(&bench)
         #expect(
-            try records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.farewell)))
+            try records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.claim(bench.node.local.leaveClaim)))
     }
 
     @Test func `each member is sent new holdings once, in an answer or a ping`() throws {
         var bench = try Bench(peers: [2, 3])
-        #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.holdings(CacheSummary())))
+        #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.cacheSummary(CacheSummary())))
         for isAnswer in [true, false] {
-            var holdings = GossipCodecTests.holdings
-            holdings.mapSequence = isAnswer ? 1 : 2
-            _ = bench.handle(.holdingsChanged(holdings))
+            var cacheSummary = GossipCodecTests.cacheSummary
+            cacheSummary.mapSequence = isAnswer ? 1 : 2
+            _ = bench.handle(.cacheSummaryChanged(cacheSummary))
             var counts: [Int] = []
             for peer in [UInt64(2), 2, 3] {
                 bench.node.local.outbox.effects.removeAll()
@@ -212,12 +212,12 @@ struct AnswerTests {
                         to: try #require(bench.node.local.table[PeerID(rawValue: peer)]), number: 5)
                 }
                 counts.append(
-                    try records(bench.node.local.outbox.effects, to: peer).count { $0 == .holdings(holdings) })
+                    try records(bench.node.local.outbox.effects, to: peer).count { $0 == .cacheSummary(cacheSummary) })
             }
             #expect(counts == [1, 0, 1])
             // The same again is nothing new.
-            _ = bench.handle(.holdingsChanged(holdings))
-            #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.holdings(holdings)))
+            _ = bench.handle(.cacheSummaryChanged(cacheSummary))
+            #expect(try !records(bench.receive([Self.ping(bench)], from: 2), to: 2).contains(.cacheSummary(cacheSummary)))
         }
     }
 
@@ -268,16 +268,16 @@ struct AnswerTests {
         for peer in [UInt64(2), 3] {
             _ = bench.receive([.echo(number: 1, incarnation: 0, seenAt: Bench.address)], from: peer)
         }
-        #expect(!bench.node.own.load.flags.contains(.addressDoubtful))
+        #expect(!bench.node.own.load.flags.contains(.addressMismatch))
         for peer in [UInt64(2), 3] {
             _ = bench.receive([.echo(number: 1, incarnation: 0, seenAt: Self.elsewhere)], from: peer)
         }
-        #expect(bench.node.own.load.flags.contains(.addressDoubtful))
+        #expect(bench.node.own.load.flags.contains(.addressMismatch))
         // What its caller says of the load does not change that.
         var load = LoadRecord()
         load.flags = [.stalled, .udpBlocked]
         _ = bench.handle(.loadChanged(load))
-        #expect(bench.node.own.load.flags == .addressDoubtful)
+        #expect(bench.node.own.load.flags == .addressMismatch)
         // Questions leave room for answers.
         bench.node.local.outbox.effects.removeAll()
         bench.node.local.sendPing(to: try #require(bench.node.local.table[Self.two]), number: 5)

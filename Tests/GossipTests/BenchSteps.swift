@@ -18,16 +18,16 @@ extension Bench {
         node.detector.setSuspicion(suspicion, of: id, as: &node.local)
     }
 
-    mutating func showedLife(_ id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
-        node.detector.showedLife(id, bootID: bootID, incarnation: incarnation, at: now, as: &node.local)
+    mutating func handleAlive(_ id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant) {
+        node.detector.handleAlive(id, bootID: bootID, incarnation: incarnation, at: now, as: &node.local)
     }
 
-    mutating func judge(at now: MonotonicInstant) { node.detector.judge(at: now, as: &node.local) }
+    mutating func processSuspicions(at now: MonotonicInstant) { node.detector.processSuspicions(at: now, as: &node.local) }
 
-    mutating func takeDown(
+    mutating func markDown(
         _ entry: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
     ) {
-        node.detector.takeDown(entry, by: claim, to: state, at: now, as: &node.local)
+        node.detector.markDown(entry, by: claim, to: state, at: now, as: &node.local)
     }
 
     /// When an accusation needs attention next.

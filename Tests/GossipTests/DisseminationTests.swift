@@ -17,7 +17,7 @@ struct DisseminationTests {
 
     private func put(_ news: inout Dissemination, _ mark: UInt8, bytes: Int, isExempt: Bool = false) {
         _ = news.enqueue(
-            [UInt8](repeating: mark, count: bytes), as: .standing(Self.id(UInt64(mark))), isExempt: isExempt)
+            [UInt8](repeating: mark, count: bytes), as: .status(Self.id(UInt64(mark))), isExempt: isExempt)
     }
 
     @Test(arguments: [true, false])
@@ -50,7 +50,7 @@ struct DisseminationTests {
 
     @Test func `a refutation that was told or replaced holds nobody up, and nothing is held back in vain`() {
         var news = Dissemination(bytesPerSecond: 100, at: .zero)
-        let limit = Dissemination.transmissionLimit(members: 9)
+        let limit = Dissemination.retransmitLimit(members: 9)
         for _ in 0..<3 {
             put(&news, 1, bytes: 20, isExempt: true)
             put(&news, 1, bytes: 20, isExempt: true)
@@ -71,9 +71,9 @@ struct DisseminationTests {
             }
             return sent
         }
-        queue.put([1], as: .standing(Self.id(1)), pushes: 4, isExempt: false)
+        queue.put([1], as: .status(Self.id(1)), pushes: 4, isExempt: false)
         for _ in 0..<2 { #expect(round() == [[1]]) }
-        queue.put([2], as: .standing(Self.id(2)), pushes: 4, isExempt: false)
+        queue.put([2], as: .status(Self.id(2)), pushes: 4, isExempt: false)
         for _ in 0..<2 { #expect(round() == [[2], [1]]) }
         #expect(round() == [[2]])
     }
@@ -93,7 +93,7 @@ struct DisseminationTests {
     /// Members up, copies of each item.
     @Test(arguments: [(1, 11), (2, 12), (9, 13), (64, 14), (4_096, 17)])
     func `an item is sent so many times and no more, ridden or pushed`(members: Int, copies: Int) {
-        #expect(Dissemination.transmissionLimit(members: members) == copies)
+        #expect(Dissemination.retransmitLimit(members: members) == copies)
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         put(&news, 1, bytes: 20)
         var sent = 0
@@ -131,8 +131,8 @@ struct DisseminationTests {
         var news = Dissemination(bytesPerSecond: 64_000, at: .zero)
         _ = news.enqueue([1], as: .suspect(Self.id(2)))
         _ = news.enqueue([2], as: .suspect(Self.id(3)))
-        _ = news.enqueue([3], as: .standing(Self.id(2)))
-        _ = news.enqueue([4], as: .standing(Self.id(2)))
+        _ = news.enqueue([3], as: .status(Self.id(2)))
+        _ = news.enqueue([4], as: .status(Self.id(2)))
         #expect(marks(&news, at: .zero) == [2, 4])
     }
 
@@ -158,7 +158,7 @@ struct DisseminationTests {
             for index in classes {
                 let record = [UInt8](repeating: UInt8(index), count: 50)
                 switch index {
-                case 0: _ = news.enqueue(record, as: .standing(Self.id(number)))
+                case 0: _ = news.enqueue(record, as: .status(Self.id(number)))
                 case 1: _ = news.enqueue(record, as: .load(Self.id(number)))
                 default: _ = news.enqueue(record, as: .user(Self.id(number), 1))
                 }
@@ -208,7 +208,7 @@ struct DisseminationTests {
         while shares(&news) != [0, 0, 0] {}
         // No bytes left: load is held back, refutations are not.
         for mark in UInt64(1)...400 {
-            _ = news.enqueue([UInt8](repeating: 0, count: 50), as: .standing(Self.id(mark)), isExempt: true)
+            _ = news.enqueue([UInt8](repeating: 0, count: 50), as: .status(Self.id(mark)), isExempt: true)
         }
         for _ in 0..<20 { #expect(shares(&news)[1] == 0) }
         let sent = (0..<8).map { _ in shares(&news, at: .zero + .seconds(2)) }

@@ -24,21 +24,21 @@ struct GossipCodecTests {
         return load
     }
 
-    static var pulse: ProbePayload { ProbePayload(number: 1, stateHash: 2, upCount: 64, mapRoot: 7, load: load) }
+    static var payload: ProbePayload { ProbePayload(number: 1, stateHash: 2, upCount: 64, mapRoot: 7, load: load) }
 
-    static var holdings: CacheSummary {
-        var holdings = CacheSummary()
-        holdings.cacheKeys = 70_000
-        holdings.cacheBytes = 1 << 40
-        holdings.mapEpoch = 77
-        holdings.mapSequence = 12
-        return holdings
+    static var cacheSummary: CacheSummary {
+        var cacheSummary = CacheSummary()
+        cacheSummary.cacheKeys = 70_000
+        cacheSummary.cacheBytes = 1 << 40
+        cacheSummary.mapEpoch = 77
+        cacheSummary.mapSequence = 12
+        return cacheSummary
     }
 
     static let records: [GossipRecord] = [
-        .ping(pulse),
-        .ack(incarnation: 3, pulse, seenAt: nil),
-        .ack(incarnation: 3, pulse, seenAt: PeerAddress(host: "10.9.8.7", port: 7_946)),
+        .ping(payload),
+        .ack(incarnation: 3, payload, seenAt: nil),
+        .ack(incarnation: 3, payload, seenAt: PeerAddress(host: "10.9.8.7", port: 7_946)),
         .echo(number: 5, incarnation: 3, seenAt: nil),
         .echo(number: 5, incarnation: 3, seenAt: PeerAddress(host: "10.9.8.7", port: 7_946)),
         .indirectProbe(number: 4, subject: PeerID(rawValue: 6)),
@@ -57,7 +57,7 @@ struct GossipCodecTests {
         .confirm(Accusation(subject: PeerID(rawValue: 4), bootID: 5, incarnation: 6, evidence: .refused)),
         .clear(subject: PeerID(rawValue: 4), bootID: 5, incarnation: 6),
         .refute(PeerID(rawValue: 4), bootID: 5, incarnation: 6),
-        .holdings(holdings),
+        .cacheSummary(cacheSummary),
         .direct([9, 8, 7]),
         .user(UserRecord(origin: PeerID(rawValue: 1), bootID: 2, sequence: 3, bytes: [1, 2, 3])),
         .user(UserRecord(origin: PeerID(rawValue: 1), bootID: 2, sequence: 3, bytes: [1, 2, 3], isUrgent: false)),
@@ -69,7 +69,7 @@ struct GossipCodecTests {
             StateMessage.Entry(
                 state: $1,
                 alive: AliveRecord(id: PeerID(rawValue: UInt64($0)), bootID: 1, incarnation: 2, metadata: metadata),
-                load: load, loadAge: 250, holdings: holdings, downAge: $1 == .dead || $1 == .left ? 70_000 : 0)
+                load: load, loadAge: 250, cacheSummary: cacheSummary, downAge: $1 == .dead || $1 == .left ? 70_000 : 0)
         })
 
     @Test(arguments: records)
@@ -128,8 +128,8 @@ struct GossipCodecTests {
     }
 
     @Test func `a ping and an ack with load and map root have 32 and 36 bytes`() {
-        #expect(GossipCodec.encode(.ping(Self.pulse)).count == 32)
-        #expect(GossipCodec.encode(.ack(incarnation: 1, Self.pulse, seenAt: nil)).count == 36)
+        #expect(GossipCodec.encode(.ping(Self.payload)).count == 32)
+        #expect(GossipCodec.encode(.ack(incarnation: 1, Self.payload, seenAt: nil)).count == 36)
         #expect(GossipCodec.encode(.vouch(number: 1, bootID: 2, incarnation: 3)).count == GossipCodec.vouchBytes)
         let longest = PeerAddress(host: "255.255.255.255", port: .max)
         #expect(GossipCodec.encode(.echo(number: 1, incarnation: 2, seenAt: longest)).count <= GossipCodec.pingBytes)

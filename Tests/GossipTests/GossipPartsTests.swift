@@ -84,14 +84,14 @@ struct GossipPartsTests {
     // MARK: Map roots
 
     @Test func `a map root that differs is told when it lasts for more than two periods, once a period`() {
-        var roots = MapRoots(at: .zero)
+        var roots = MapRootComparison(at: .zero)
         func differs(_ root: UInt32, _ milliseconds: Int64) -> Bool {
             roots.differs(root, at: Self.after(milliseconds), period: .seconds(1))
         }
         var told = [differs(7, 2_000), differs(7, 2_001), differs(7, 3_000), differs(7, 3_001)]
         #expect(told == [false, true, false, true])
         // This node's own changes all the time: nobody has shown an equal one for as long.
-        roots = MapRoots(at: .zero)
+        roots = MapRootComparison(at: .zero)
         for second in Int64(1)...2 { roots.change(to: UInt32(second), at: Self.after(second * 1_000)) }
         told = [differs(9, 2_000), differs(9, 2_001)]
         #expect(told == [false, true])
@@ -112,13 +112,13 @@ struct GossipPartsTests {
         #expect(health.multiplier == 2)
         health.wasAccused()
         #expect(health.multiplier == 3)
-        health.probeFailedInSilence()
+        health.probeFailedWithoutNack()
         #expect(health.multiplier == 4)
         for _ in 0..<9 { health.wasLate() }
         #expect(health.score == 7 && health.multiplier == 8)
         for _ in 0..<9 { health.wasAccused() }
         #expect(health.multiplier == 8)
-        for _ in 0..<9 { health.probeFailedInSilence() }
+        for _ in 0..<9 { health.probeFailedWithoutNack() }
         #expect(health.multiplier == 8)
         health.probeSucceeded()
         #expect(health.multiplier == 7)
@@ -177,13 +177,13 @@ struct GossipPartsTests {
 
     @Test func `time that a node missed is given back to a suspect, and its look begins anew`() {
         var suspicion = suspicion()
-        suspicion.lookEndsAt = Self.after(10)
-        suspicion.wasMissed(for: .seconds(3), at: Self.after(4_000))
-        #expect(suspicion.startedAt == Self.after(3_000) && suspicion.lookEndsAt == nil && !suspicion.isPublic)
+        suspicion.finalProbeEndsAt = Self.after(10)
+        suspicion.compensatePause(for: .seconds(3), at: Self.after(4_000))
+        #expect(suspicion.startedAt == Self.after(3_000) && suspicion.finalProbeEndsAt == nil && !suspicion.isPublic)
         suspicion.becomePublic(at: Self.after(5_000))
         suspicion.becomePublic(at: Self.after(6_000))
         #expect(suspicion.publicSince == Self.after(5_000))
-        suspicion.wasMissed(for: .seconds(1), at: Self.after(9_000))
+        suspicion.compensatePause(for: .seconds(1), at: Self.after(9_000))
         #expect(suspicion.publicSince == Self.after(9_000) && suspicion.startedAt == Self.after(4_000))
     }
 
@@ -211,7 +211,7 @@ struct GossipPartsTests {
     // MARK: User records
 
     @Test func `each number is admitted once, in any order within the window`() {
-        var window = UserWindow()
+        var window = DeduplicationWindow()
         var random = SplitMix64(seed: 4)
         var seen: Set<UInt32> = []
         for base in stride(from: UInt32(1), to: 5_000, by: 3) {
@@ -227,10 +227,10 @@ struct GossipPartsTests {
     }
 
     @Test func `the window of an origin's records is 256 wide`() {
-        var window = UserWindow()
+        var window = DeduplicationWindow()
         var admitted = [300, 45, 44].map { window.admit($0) }
         #expect(admitted == [true, true, false])
-        window = UserWindow()
+        window = DeduplicationWindow()
         // What was seen at the far end of the window is still known.
         admitted = [1, 256, 1].map { window.admit($0) }
         #expect(admitted == [true, true, false])

@@ -144,7 +144,7 @@ struct IdentityAndBoundsTests {
         var number: UInt32?
         for _ in 0..<20 where number == nil {
             for (_, records) in try Self.sends(peers.wake()) {
-                for case .ping(let pulse) in records { number = pulse.number }
+                for case .ping(let payload) in records { number = payload.number }
             }
         }
         let asked = try #require(number)
@@ -178,7 +178,7 @@ struct IdentityAndBoundsTests {
         var defended = before
         defended.bootID = 11
         let effects = peers.receive([.alive(defended)], from: 2)
-        #expect(effects.contains(.notice(.identityGivenUp(Peers.address(9)))))
+        #expect(effects.contains(.notice(.identityRelinquished(Peers.address(9)))))
         #expect(peers.handle(.leave) == [.leaveFinished])
     }
 
@@ -227,7 +227,7 @@ struct IdentityAndBoundsTests {
             { dropped += count }
         }
         #expect(dropped == 600 - Dissemination.userItemsMax)
-        #expect(peers.node.footprint.userNews == Dissemination.userItemsMax)
+        #expect(peers.node.footprint.userBroadcasts == Dissemination.userItemsMax)
     }
 
     @Test func `a token bucket gives no more than it has, and two seconds of savings`() {

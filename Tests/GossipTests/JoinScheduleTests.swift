@@ -41,8 +41,8 @@ struct JoinScheduleTests {
             now = due
         }
         #expect(news == [true] + [Bool](repeating: false, count: 8), "told once")
-        let isNews = joining.answered(Bench.address(2), by: Self.peer, at: now)
-        #expect(isNews)
+        let differsSignificantly = joining.answered(Bench.address(2), by: Self.peer, at: now)
+        #expect(differsSignificantly)
         // It begins again, after a look every 5 seconds.
         #expect(joining.dueSeeds(at: now + .milliseconds(4_999)).isEmpty)
         #expect(joining.dueSeeds(at: now + .seconds(5)).map(\.peer) == [Self.peer])
@@ -93,11 +93,11 @@ struct JoinScheduleTests {
         wants.append(joining.wantsLookUp(at: Self.after(1), hasDue: true, random: &random))
         #expect(wants == [false, true, false])
         #expect(joining.nextAt == Self.after(5_000))
-        let gaveUp = [4_999, 5_000, 5_001].map { joining.gaveUpLookUp(at: Self.after($0)) }
+        let gaveUp = [4_999, 5_000, 5_001].map { joining.lookUpTimedOut(at: Self.after($0)) }
         #expect(gaveUp == [false, true, false])
         wants = [joining.wantsLookUp(at: Self.after(5_001), hasDue: true, random: &random)]
         joining.lookedUp(at: Self.after(5_002))
-        wants.append(joining.gaveUpLookUp(at: Self.after(99_000)))
+        wants.append(joining.lookUpTimedOut(at: Self.after(99_000)))
         #expect(wants == [true, false])
     }
 

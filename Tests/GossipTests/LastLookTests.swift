@@ -50,9 +50,9 @@ struct LastLookTests {
         let known = try #require(suspicion(bench))
         let due = bench.now + .seconds(3)
         #expect(known.evidence == .accepted && bench.dueAt(known) == due)
-        bench.judge(at: due + .milliseconds(-1))
+        bench.processSuspicions(at: due + .milliseconds(-1))
         #expect(bench.node.detector.prober.probes.allSatisfy { $0.purpose != .final })
-        bench.judge(at: due)
+        bench.processSuspicions(at: due)
         #expect(bench.node.detector.prober.probes.contains { $0.purpose == .final })
     }
 
@@ -78,17 +78,17 @@ struct LastLookTests {
         var bench = try Bench(peers: Array(2...8))
         _ = bench.receive([Bench.claim(.suspect, 2, by: 3)], from: 3)
         let first = bench.now + .milliseconds(3_500)
-        bench.judge(at: first)
+        bench.processSuspicions(at: first)
         let known = try #require(suspicion(bench))
         #expect(bench.dueAt(known) == first + .milliseconds(1_500))
-        #expect(bench.node.detector.judgeAt == first + .milliseconds(1_500))
+        #expect(bench.node.detector.nextSuspicionDeadline == first + .milliseconds(1_500))
     }
 
     @Test func `a node that leaves confirms nothing and gives no verdict`() throws {
         var bench = try accused(.silence, by: 3)
         _ = bench.handle(.leave)
-        bench.judge(at: bench.now + .seconds(1.5))
-        bench.judge(at: bench.now + .seconds(60))
+        bench.processSuspicions(at: bench.now + .seconds(1.5))
+        bench.processSuspicions(at: bench.now + .seconds(60))
         #expect(bench.state(of: 2) != .dead && bench.node.detector.prober.probes.allSatisfy { $0.purpose != .final })
         let accusation = Accusation(try #require(bench.node.member(PeerID(rawValue: 5))), evidence: .silence)
         _ = bench.receive([.accuse(accusation)], from: 3)

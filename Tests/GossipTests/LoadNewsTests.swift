@@ -13,19 +13,19 @@ struct LoadNewsTests {
     }
 
     @Test func `processors, memory and disk are told in pings alone, unless the class changes`() throws {
-        let changes: [((inout LoadRecord) -> Void, isNews: Bool)] = [
+        let changes: [((inout LoadRecord) -> Void, differsSignificantly: Bool)] = [
             ({ $0.cpuBusy = 200 }, false), ({ $0.memoryFree = 1 << 30 }, false), ({ $0.diskFree = 2 << 30 }, false),
             ({ $0.diskFree = 1 << 20 }, true), ({ $0.running = 2 }, true), ({ $0.queued = 1 }, true),
             ({ $0.slots = 8 }, true), ({ $0.platform = 1 }, true), ({ $0.keySet = 7 }, true),
         ]
-        for (index, (change, isNews)) in changes.enumerated() {
+        for (index, (change, differsSignificantly)) in changes.enumerated() {
             var bench = try Bench(peers: [2, 3])
             _ = bench.handle(.loadChanged(Self.load()))
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
             let told = bench.node.own.load.sequence
             _ = bench.handle(.loadChanged(Self.load(change)))
-            #expect(bench.node.local.outbox.dissemination.counts[1] == (isNews ? 1 : 0), "own change \(index)")
-            #expect(bench.node.local.pulse(1).load.sequence == told &+ 1)
+            #expect(bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "own change \(index)")
+            #expect(bench.node.local.payload(1).load.sequence == told &+ 1)
 
             // What is heard of another one is passed on by the same rule.
             let two = PeerID(rawValue: 2)
@@ -35,7 +35,7 @@ struct LoadNewsTests {
             bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
             _ = bench.receive([.load(two, bootID: 10, after, age: .zero)], from: 3)
             #expect(bench.node.member(two)?.load.sequence == 2)
-            #expect(bench.node.local.outbox.dissemination.counts[1] == (isNews ? 1 : 0), "heard change \(index)")
+            #expect(bench.node.local.outbox.dissemination.counts[1] == (differsSignificantly ? 1 : 0), "heard change \(index)")
         }
     }
 }

@@ -119,7 +119,7 @@ struct MembershipTests {
         let ping = GossipRecord.ping(
             ProbePayload(number: 77, stateHash: bench.node.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord()))
         let answer = try records(bench.receive([ping], from: 2), to: 2)
-        let acks = answer.filter { if case .ack(0, let pulse, nil) = $0 { pulse.number == 77 } else { false } }
+        let acks = answer.filter { if case .ack(0, let payload, nil) = $0 { payload.number == 77 } else { false } }
         #expect(acks.count == 1)
     }
 
@@ -127,7 +127,7 @@ struct MembershipTests {
         var bench = try Bench(peers: [2, 3])
         let flood = Array(repeating: GossipRecord.indirectProbe(number: 1, subject: PeerID(rawValue: 3)), count: 60)
         let sends = bench.receive(flood, from: 2).filter { if case .send = $0 { true } else { false } }
-        #expect(sends.count == GossipCodec.questionsMax)
+        #expect(sends.count == GossipCodec.requestsMax)
     }
 
     @Test func `a silent member is pinged 3 times, probed through 4 relays and a connection, and accused in private`()
@@ -243,7 +243,7 @@ struct MembershipTests {
         let before = try #require(bench.node.local.table.suspicions[PeerID(rawValue: 2)]).startedAt
         bench.now = bench.now + .seconds(3)
         let effects = bench.handle(.timer)
-        guard case .notice(.loopWasLate(let late)) = effects.first else { return #expect(Bool(false), "\(effects)") }
+        guard case .notice(.eventLoopStalled(let late)) = effects.first else { return #expect(Bool(false), "\(effects)") }
         #expect(late > .seconds(2))
         #expect(bench.node.local.table.suspicions[PeerID(rawValue: 2)]?.startedAt == before + late)
         // The rest of what waited in the socket is not late once more.
@@ -340,9 +340,9 @@ struct SuspicionTests {
     @Test func `an accuser counts once, and one is not enough for all to hear`() {
         var suspicion = Self.suspicion(membersUp: 9, accusers: 1, evidence: .silence)
         suspicion.confirm(by: PeerID(rawValue: 0), evidence: .silence)
-        #expect(suspicion.accusers.count == 1 && !suspicion.isReadyForAll)
+        #expect(suspicion.accusers.count == 1 && !suspicion.isReadyToPublish)
         suspicion.confirm(by: PeerID(rawValue: 1), evidence: .silence)
-        #expect(suspicion.accusers.count == 2 && suspicion.isReadyForAll)
+        #expect(suspicion.accusers.count == 2 && suspicion.isReadyToPublish)
     }
 
     @Test func `a member that came back from the dead has longer, for ten minutes`() {

@@ -13,7 +13,7 @@ struct MergeTests {
     ) -> StateMessage.Entry {
         StateMessage.Entry(
             state: state, alive: Bench.alive(peer, boot: boot, incarnation: incarnation), load: load ?? LoadRecord(),
-            loadAge: load == nil ? StateMessage.Entry.ageUnknown : 100, holdings: GossipCodecTests.holdings)
+            loadAge: load == nil ? StateMessage.Entry.ageUnknown : 100, cacheSummary: GossipCodecTests.cacheSummary)
     }
 
     private static func state(_ entries: [StateMessage.Entry], from sender: PeerID = two) -> [UInt8] {
@@ -42,7 +42,7 @@ struct MergeTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.markDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
     // MARK: Merging
@@ -59,8 +59,8 @@ struct MergeTests {
             #expect(bench.node.member(id)?.load.running == 3)
             #expect(bench.node.member(id)?.loadAge(at: bench.now) == .seconds(1))
         }
-        #expect(bench.node.member(Self.two)?.holdings == GossipCodecTests.holdings)
-        #expect(bench.node.member(Self.three)?.holdings == CacheSummary())
+        #expect(bench.node.member(Self.two)?.cacheSummary == GossipCodecTests.cacheSummary)
+        #expect(bench.node.member(Self.three)?.cacheSummary == CacheSummary())
     }
 
     @Test func `a newcomer passes nothing on, a member passes on whom it meets`() throws {
@@ -92,7 +92,7 @@ struct MergeTests {
         let message = Self.state([Self.entry(2, .alive), Self.entry(3, there, boot: boot, incarnation: incarnation)])
         let effects = bench.handle(.exchangeRequested(token: 1, message))
         #expect(bench.state(of: 3) == after)
-        #expect(kinds(effects).filter { $0 != .holdings } == reported)
+        #expect(kinds(effects).filter { $0 != .cacheSummary } == reported)
         if after == .dead || after == .left, here != .dead {
             #expect(bench.node.local.table[Self.three]?.downSince == bench.now)
         }
@@ -195,7 +195,7 @@ struct MergeTests {
         var other = try Bench(peers: [2])
         _ = other.handle(.exchangeRequested(token: 1, Self.state([tombstone])))
         #expect(other.node.local.table[Self.three]?.downSince == other.now + .seconds(-3_600))
-        let lifetime = GossipConfiguration().tombstoneLifetime
+        let lifetime = GossipConfiguration().tombstoneTTL
 
         var old = tombstone
         old.downAge = UInt32(lifetime.components.seconds)
@@ -212,7 +212,7 @@ struct MergeTests {
                 alive: AliveRecord(
                     id: Bench.id, bootID: boot, incarnation: 0,
                     metadata: MemberMetadata(name: "own", address: Bench.address)),
-                load: LoadRecord(), loadAge: StateMessage.Entry.ageUnknown, holdings: CacheSummary())
+                load: LoadRecord(), loadAge: StateMessage.Entry.ageUnknown, cacheSummary: CacheSummary())
             let effects = bench.handle(.exchangeRequested(token: 1, Self.state([entry])))
             return (bench, effects)
         }
@@ -220,7 +220,7 @@ struct MergeTests {
             #expect(try handled(state, boot: 10).0.node.own.incarnation == 1, "\(state)")
         }
         for state in [Member.State.alive, .suspect, .dead, .left] {
-            let wanted = Membership.Effect.bootWanted(above: 11)
+            let wanted = Membership.Effect.bootIDNeeded(above: 11)
             #expect(try handled(state, boot: 11).1.contains(wanted), "\(state)")
             #expect(try handled(state, boot: 9).0.node.own.incarnation == 0)
         }
@@ -364,12 +364,12 @@ struct MergeTests {
             _ = bench.handle(.exchangeRequested(token: 1, []))
             #expect(
                 bench.node.detector.prober.probes.isEmpty == isVoid
-                    && bench.node.detector.prober.relayed.underWay.isEmpty == isVoid)
+                    && bench.node.detector.prober.relayed.active.isEmpty == isVoid)
             #expect((bench.node.local.table.suspicions[Self.three] == nil) == isVoid, "private ones are dropped")
             #expect(bench.node.local.table.suspicions[Self.two] != nil && bench.node.counters.probes == probes)
             #expect(bench.node.localHealthScore == (isVoid ? 1 : 0))
             #expect(bench.node.counters.stalls == (isVoid ? 1 : 0))
-            #expect((bench.node.detector.judgeAt == bench.now) == isVoid)
+            #expect((bench.node.detector.nextSuspicionDeadline == bench.now) == isVoid)
         }
     }
 }

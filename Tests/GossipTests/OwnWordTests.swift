@@ -115,7 +115,7 @@ struct OwnWordTests {
         let finished = run.filter { $0.effect == .leaveFinished }.map(\.at)
         #expect(finished == [began + .seconds(1)])
         for peer in [UInt64(2), 3] {
-            #expect(try run.contains { try records([$0.effect], to: peer).contains(.claim(bench.node.local.farewell)) })
+            #expect(try run.contains { try records([$0.effect], to: peer).contains(.claim(bench.node.local.leaveClaim)) })
         }
         #expect(bench.handle(.exchangeRequested(token: 5, [])) == [.answerExchange(token: 5, nil)])
     }
@@ -190,7 +190,7 @@ struct OwnWordTests {
     }
 
     private func wanted(_ effects: [Membership.Effect]) -> [UInt64] {
-        effects.compactMap { if case .bootWanted(let above) = $0 { above } else { nil } }
+        effects.compactMap { if case .bootIDNeeded(let above) = $0 { above } else { nil } }
     }
 
     @Test func `a higher boot of this identity is answered with one higher yet, asked for once`() throws {
@@ -201,11 +201,11 @@ struct OwnWordTests {
         _ = bench.handle(.publish([1], isUrgent: true))
         bench.node.local.raiseIncarnation(above: 3, at: bench.now)
         settle(&bench)
-        #expect(exchanges(bench.handle(.bootTaken(10))) == 0 && bench.node.own.bootID == 10)
-        let effects = bench.handle(.bootTaken(13))
+        #expect(exchanges(bench.handle(.bootIDAdvanced(10))) == 0 && bench.node.own.bootID == 10)
+        let effects = bench.handle(.bootIDAdvanced(13))
         #expect(exchanges(effects) == 1 && bench.node.counters.bootsTaken == 1)
         #expect(bench.node.own.bootID == 13 && bench.node.own.incarnation == 0)
-        #expect(bench.node.local.publishedSequence == 0 && bench.node.twin.bootWantedAbove == nil)
+        #expect(bench.node.local.publishedSequence == 0 && bench.node.identityConflict.bootIDNeededAbove == nil)
         #expect(bench.node.local.outbox.dissemination.counts[0] == 1)
         // Whoever refutes for this boot has to tell its metadata too.
         settle(&bench)
@@ -217,10 +217,10 @@ struct OwnWordTests {
     @Test func `only a record that this process cannot have written is of a twin`() throws {
         var bench = try Bench(peers: [2])
         bench.node.local.raiseIncarnation(above: 3, at: bench.now)
-        #expect(!bench.node.local.isOfTwin(Self.alive(boot: 10, incarnation: 3)))
-        #expect(bench.node.local.isOfTwin(Self.alive(boot: 10, incarnation: 4)))
-        #expect(!bench.node.local.isOfTwin(Self.alive(boot: 10, incarnation: 4, at: 1)))
-        #expect(!bench.node.local.isOfTwin(Self.alive(boot: 11, incarnation: 4)))
+        #expect(!bench.node.local.isFromClone(Self.alive(boot: 10, incarnation: 3)))
+        #expect(bench.node.local.isFromClone(Self.alive(boot: 10, incarnation: 4)))
+        #expect(!bench.node.local.isFromClone(Self.alive(boot: 10, incarnation: 4, at: 1)))
+        #expect(!bench.node.local.isFromClone(Self.alive(boot: 11, incarnation: 4)))
     }
 
     /// Age in periods, whether the boot is shared, whether the place was taken before, whether the address is lower.
@@ -232,12 +232,12 @@ struct OwnWordTests {
     func `a newcomer gives way to whom it copied, anybody else defends itself`(
         age: Int64, sharesBoot: Bool, wasBefore: Bool, isLower: Bool, expected: IdentityConflict.Answer
     ) {
-        var twin = IdentityConflict(startedAt: .zero)
+        var identityConflict = IdentityConflict(startedAt: .zero)
         if wasBefore {
-            twin.foundBefore(Bench.address(9))
-            twin.foundBefore(Bench.address(8))
+            identityConflict.recordPreviousAddress(Bench.address(9))
+            identityConflict.recordPreviousAddress(Bench.address(8))
         }
-        let answer = twin.answer(
+        let answer = identityConflict.answer(
             to: Bench.address(9), sharesBoot: sharesBoot, ownsLowerAddress: isLower, at: .zero + .seconds(age),
             period: .seconds(1))
         #expect(answer == expected)
@@ -245,11 +245,11 @@ struct OwnWordTests {
 
     @Test func `two that both defend themselves leave the lower address, within 600 periods`() {
         func answers(_ isLower: Bool, _ seconds: [Int64]) -> [IdentityConflict.Answer] {
-            var twin = IdentityConflict(startedAt: .zero)
+            var identityConflict = IdentityConflict(startedAt: .zero)
             return seconds.map { second in
                 // Where it was after a defence is the copy's.
-                defer { twin.foundBefore(Bench.address(9)) }
-                return twin.answer(
+                defer { identityConflict.recordPreviousAddress(Bench.address(9)) }
+                return identityConflict.answer(
                     to: Bench.address(9), sharesBoot: false, ownsLowerAddress: isLower, at: .zero + .seconds(second),
                     period: .seconds(1))
             }
@@ -264,9 +264,9 @@ struct OwnWordTests {
             var bench = try Bench(peers: [2])
             bench.now = bench.now + .seconds(100)
             _ = bench.receive([.alive(Self.alive(boot: 12, at: other))], from: 2)
-            _ = bench.handle(.bootTaken(13))
+            _ = bench.handle(.bootIDAdvanced(13))
             let effects = bench.receive([.alive(Self.alive(boot: 14, at: other))], from: 2)
-            #expect(effects.contains(.notice(.identityGivenUp(Bench.address(other)))) == givesUp)
+            #expect(effects.contains(.notice(.identityRelinquished(Bench.address(other)))) == givesUp)
             #expect(bench.handle(.timer).isEmpty == givesUp)
         }
     }
@@ -276,7 +276,7 @@ struct OwnWordTests {
             var bench = try Bench(peers: [2])
             _ = bench.receive([.alive(Self.alive(boot: 9, at: before))], from: 2)
             let effects = bench.receive([.alive(Self.alive(boot: 12, at: 9))], from: 2)
-            #expect(effects.contains(.notice(.identityGivenUp(Bench.address(9)))) == isNewcomer)
+            #expect(effects.contains(.notice(.identityRelinquished(Bench.address(9)))) == isNewcomer)
         }
     }
 }

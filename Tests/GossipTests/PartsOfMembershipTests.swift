@@ -23,26 +23,26 @@ struct PartsOfMembershipTests {
         let known = Member(
             id: Self.two, bootID: 10, incarnation: 2, state: here, metadata: Bench.alive(2).metadata,
             load: LoadRecord())
-        let standing = MemberStatus(id: Self.two, bootID: boot, incarnation: incarnation, state: there)
-        #expect(standing.difference(from: known) == expected)
+        let status = MemberStatus(id: Self.two, bootID: boot, incarnation: incarnation, state: there)
+        #expect(status.difference(from: known) == expected)
     }
 
     @Test func `a probe for another ends with the answer of its subject or after its time, once`() {
         var relayed = RelayedProbes()
         let probe = RelayedProbe(
-            number: 5, subject: Self.two, askedNumber: 7, requester: Bench.address(3), deadline: Self.after(0.15))
+            number: 5, subject: Self.two, requestNumber: 7, requester: Bench.address(3), deadline: Self.after(0.15))
         relayed.begin(probe)
         let other = relayed.answered(5, by: PeerID(rawValue: 3))
         let early = relayed.expired(at: Self.after(0.149))
         let answered = relayed.answered(5, by: Self.two)
-        #expect(other == nil && early.isEmpty && answered == probe && relayed.underWay.isEmpty)
+        #expect(other == nil && early.isEmpty && answered == probe && relayed.active.isEmpty)
         relayed.begin(probe)
         let late = relayed.expired(at: Self.after(0.15))
-        #expect(late == [probe] && relayed.underWay.isEmpty)
+        #expect(late == [probe] && relayed.active.isEmpty)
     }
 
     @Test func `members are written down after a change that a rejoin depends on, once per interval`() {
-        var times = SnapshotTimes(at: .zero)
+        var times = PersistSchedule(at: .zero)
         times.changed(.load, at: Self.after(1))
         #expect(times.dueAt == nil)
         times.changed(.joined, at: Self.after(1))

@@ -291,7 +291,7 @@ struct ProbeTests {
     @Test func `the dead are tried about twice a period by the whole cluster`() throws {
         var bench = try Bench(peers: Array(2...21))
         let dead = PeerID(rawValue: 21)
-        bench.takeDown(
+        bench.markDown(
             try #require(bench.node.local.table[dead]),
             by: MemberClaim(.dead, try #require(bench.node.member(dead)), by: Bench.id),
             to: .dead, at: bench.now)
@@ -313,21 +313,21 @@ struct ProbeTests {
         var bench = try Bench(peers: [2, 3])
         let effects = bench.receive([.indirectProbe(number: 7, subject: Self.two)], from: 3)
         var number: UInt32?
-        for case .ping(let pulse) in try records(effects, to: 2) { number = pulse.number }
+        for case .ping(let payload) in try records(effects, to: 2) { number = payload.number }
         let asked = try #require(number)
         _ = bench.receive([.echo(number: asked, incarnation: 4, seenAt: nil)], from: 3)
-        #expect(bench.node.detector.prober.relayed.underWay.count == 1, "another's answer")
+        #expect(bench.node.detector.prober.relayed.active.count == 1, "another's answer")
         let told = try records(bench.receive([.echo(number: asked, incarnation: 4, seenAt: nil)], from: 2), to: 3)
         #expect(
             told == [.vouch(number: 7, bootID: 10, incarnation: 4)]
-                && bench.node.detector.prober.relayed.underWay.isEmpty)
+                && bench.node.detector.prober.relayed.active.isEmpty)
         _ = bench.receive([.indirectProbe(number: 8, subject: Self.two)], from: 3)
         var nacks: [MonotonicInstant] = []
         let began = bench.now
         for case (let at, .send(let bytes, Bench.address(3))) in bench.run(for: .milliseconds(400)) {
             for case .nack(8) in try GossipCodec.decode(bytes) { nacks.append(at) }
         }
-        #expect(nacks == [began + .milliseconds(150)] && bench.node.detector.prober.relayed.underWay.isEmpty)
+        #expect(nacks == [began + .milliseconds(150)] && bench.node.detector.prober.relayed.active.isEmpty)
     }
 
     @Test func `whom a relay cannot probe it says no to at once: itself, the unknown, and more than 128`() throws {
@@ -342,7 +342,7 @@ struct ProbeTests {
             let said = try records(bench.receive([.indirectProbe(number: number, subject: Self.two)], from: 3), to: 3)
             #expect(said == (number > 128 ? [.nack(number: number)] : []))
         }
-        #expect(bench.node.detector.prober.relayed.underWay.count == 128 && bench.node.counters.dropped.relays == 1)
+        #expect(bench.node.detector.prober.relayed.active.count == 128 && bench.node.counters.dropped.relays == 1)
     }
 
     @Test(arguments: [3, 40]) func `members are picked without repetition, and this node and whom one excludes never`(
@@ -351,7 +351,7 @@ struct ProbeTests {
         var bench = try Bench(peers: (2...UInt64(count)).map { $0 })
         let excluded = [Self.two]
         for _ in 0..<300 {
-            let picked = bench.node.local.pickUp(3, excluding: excluded)
+            let picked = bench.node.local.randomLiveMembers(3, excluding: excluded)
             #expect(picked.count == min(3, count - 2) && Set(picked).count == picked.count)
             #expect(!picked.contains(Bench.id) && !picked.contains(Self.two))
         }

@@ -36,18 +36,18 @@ struct RepairTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64, to state: Member.State = .dead) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
+        bench.markDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: state, at: bench.now)
     }
 
-    private func standing(
+    private func status(
         _ peer: UInt64, boot: UInt64 = 10, incarnation: UInt32 = 0, _ state: Member.State = .alive
     ) -> MemberStatus {
         MemberStatus(id: PeerID(rawValue: peer), bootID: boot, incarnation: incarnation, state: state)
     }
 
-    private func bucket(_ standings: [MemberStatus]) -> GossipRecord {
+    private func bucket(_ statuses: [MemberStatus]) -> GossipRecord {
         // All members of the tests' tables in one bucket.
-        .bucket(index: 0, of: 1, standings)
+        .bucket(index: 0, of: 1, statuses)
     }
 
     // MARK: Noticing
@@ -164,7 +164,7 @@ struct RepairTests {
         var bench = try quiet([2, 3, 4])
         try down(&bench, 3)
         try down(&bench, 4, to: .left)
-        let known = (0..<16).flatMap { bench.node.local.table.standings(inBucket: $0, of: 16) }.sorted { $0.id < $1.id }
+        let known = (0..<16).flatMap { bench.node.local.table.statuses(inBucket: $0, of: 16) }.sorted { $0.id < $1.id }
         #expect(known.map(\.state) == [.alive, .alive, .dead, .left])
     }
 
@@ -175,9 +175,9 @@ struct RepairTests {
         var bench = try quiet([2, 3, 4])
         try down(&bench, 4)
         // 1 and 3 are not listed.
-        let unknown = (UInt64(50)...70).map { standing($0) }
-        let own = standing(1)
-        let said = try records(bench.receive([bucket([standing(2, incarnation: 1), own] + unknown)], from: 2))
+        let unknown = (UInt64(50)...70).map { status($0) }
+        let own = status(1)
+        let said = try records(bench.receive([bucket([status(2, incarnation: 1), own] + unknown)], from: 2))
         let wanted = said.compactMap { if case .want(let ids) = $0 { ids } else { nil } }.flatMap { $0 }
         #expect(wanted == [Self.two] + (UInt64(50)...64).map { PeerID(rawValue: $0) })
         #expect(said.contains(.alive(Bench.alive(3))) && said.count == 2, "of the dead nothing is said unasked")
@@ -185,22 +185,22 @@ struct RepairTests {
 
     @Test func `a bucket of a stranger, of no power of two, or with others' members is not looked at`() throws {
         var bench = try quiet([2, 3])
-        #expect(try records(bench.receive([bucket([standing(50)])], from: 2, boot: 11)).isEmpty)
-        #expect(try records(bench.receive([.bucket(index: 0, of: 3, [standing(50)])], from: 2)).isEmpty)
+        #expect(try records(bench.receive([bucket([status(50)])], from: 2, boot: 11)).isEmpty)
+        #expect(try records(bench.receive([.bucket(index: 0, of: 3, [status(50)])], from: 2)).isEmpty)
         let index = Buckets.index(of: PeerID(rawValue: 50), count: 16)
         let elsewhere = UInt16((index + 1) % 16)
-        let said = try records(bench.receive([.bucket(index: elsewhere, of: 16, [standing(50)])], from: 2))
+        let said = try records(bench.receive([.bucket(index: elsewhere, of: 16, [status(50)])], from: 2))
         #expect(!said.contains { if case .want = $0 { true } else { false } })
         _ = bench.handle(.leave)
-        #expect(try records(bench.receive([bucket([standing(50)])], from: 2)).isEmpty)
+        #expect(try records(bench.receive([bucket([status(50)])], from: 2)).isEmpty)
     }
 
     @Test func `what is older there is told; of the dead here the member itself is asked`() throws {
         var bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(PeerID(rawValue: 3), bootID: 10, incarnation: 2)], from: 3)
         try down(&bench, 4)
-        let rest = [standing(1), standing(2)]
-        let told = try records(bench.receive([bucket(rest + [standing(3, incarnation: 1), standing(4)])], from: 2))
+        let rest = [status(1), status(2)]
+        let told = try records(bench.receive([bucket(rest + [status(3, incarnation: 1), status(4)])], from: 2))
         var newer = Bench.alive(3)
         newer.incarnation = 2
         #expect(told.contains(.alive(newer)))
@@ -212,18 +212,18 @@ struct RepairTests {
         bench = try Bench(peers: [2, 3, 4])
         _ = bench.receive([.refute(PeerID(rawValue: 4), bootID: 10, incarnation: 2)], from: 3)
         try down(&bench, 4)
-        let asked = bench.receive([bucket(rest + [standing(3), standing(4, incarnation: 1)])], from: 2)
+        let asked = bench.receive([bucket(rest + [status(3), status(4, incarnation: 1)])], from: 2)
         #expect(try records(asked).count == 2)
         for case .send(_, let address) in asked { #expect(address == Bench.address(4)) }
     }
 
     @Test func `the end of another boot is fetched by a stream, one at a time`() throws {
         var bench = try Bench(peers: [2, 3])
-        let rest = [standing(1), standing(2)]
+        let rest = [status(1), status(2)]
         #expect(
-            exchanges(bench.receive([bucket(rest + [standing(3, boot: 11, .dead)])], from: 2)) == [Bench.address(2)])
-        #expect(exchanges(bench.receive([bucket(rest + [standing(3, boot: 11, .left)])], from: 2)).isEmpty)
-        let said = try records(bench.receive([bucket(rest + [standing(3, boot: 11)])], from: 2))
+            exchanges(bench.receive([bucket(rest + [status(3, boot: 11, .dead)])], from: 2)) == [Bench.address(2)])
+        #expect(exchanges(bench.receive([bucket(rest + [status(3, boot: 11, .left)])], from: 2)).isEmpty)
+        let said = try records(bench.receive([bucket(rest + [status(3, boot: 11)])], from: 2))
         #expect(said == [.want([PeerID(rawValue: 3)])])
     }
 
@@ -239,7 +239,7 @@ struct RepairTests {
     ) throws {
         var bench = try Bench(peers: [2, 3])
         if here != .alive { try down(&bench, 3, to: here) }
-        let effects = bench.receive([bucket([standing(1), standing(2), standing(3, there)])], from: 2)
+        let effects = bench.receive([bucket([status(1), status(2), status(3, there)])], from: 2)
         let kinds = try records(effects).compactMap { if case .claim(let claim) = $0 { claim.kind } else { nil } }
         #expect(kinds == said && bench.state(of: 3) == after)
         // A death elsewhere is put to the member itself.
@@ -260,7 +260,7 @@ struct RepairTests {
         var bench = try Bench(peers: [2])
         if after >= 2 { bench.node.local.raiseIncarnation(above: 1, at: bench.now) }
         bench.node.local.outbox.dissemination = Dissemination(bytesPerSecond: 64_000, at: bench.now)
-        _ = bench.receive([bucket([standing(1, boot: boot, incarnation: incarnation, state), standing(2)])], from: 2)
+        _ = bench.receive([bucket([status(1, boot: boot, incarnation: incarnation, state), status(2)])], from: 2)
         #expect((bench.node.local.outbox.dissemination.counts[0] == 1) == isAnnounced)
         #expect(bench.node.own.incarnation == after)
     }
@@ -268,7 +268,7 @@ struct RepairTests {
     @Test func `a later boot of this node is fetched by a stream`() throws {
         var bench = try Bench(peers: [2])
         #expect(
-            exchanges(bench.receive([bucket([standing(1, boot: 11), standing(2)])], from: 2)) == [Bench.address(2)])
+            exchanges(bench.receive([bucket([status(1, boot: 11), status(2)])], from: 2)) == [Bench.address(2)])
     }
 
     // MARK: Wants

@@ -21,9 +21,9 @@ struct RiderTests {
     private func speak(_ bench: inout Bench, isAnswer: Bool) throws -> [Membership.Effect] {
         bench.node.local.outbox.effects.removeAll()
         if isAnswer {
-            let pulse = ProbePayload(
+            let payload = ProbePayload(
                 number: 7, stateHash: bench.node.local.table.stateHash, upCount: 2, mapRoot: 0, load: LoadRecord())
-            return bench.receive([.ping(pulse)], from: 2)
+            return bench.receive([.ping(payload)], from: 2)
         }
         bench.node.local.sendPing(to: try #require(bench.node.local.table[Self.two]), number: 5)
         return bench.node.local.outbox.effects

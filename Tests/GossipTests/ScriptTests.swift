@@ -108,7 +108,7 @@ struct ScriptTests {
     private func expectOriginal(_ original: Int, _ clone: Int, _ cluster: ClusterSimulation) throws {
         #expect(cluster.nodes[original].isRunning)
         #expect(cluster.nodes[clone].hasGivenUp && !cluster.nodes[clone].isRunning)
-        let reported = cluster.nodes[clone].notices.contains { if case .identityGivenUp = $0 { true } else { false } }
+        let reported = cluster.nodes[clone].notices.contains { if case .identityRelinquished = $0 { true } else { false } }
         #expect(reported)
         for observer in cluster.running {
             let member = try #require(cluster.nodes[observer].membership.member(ClusterSimulation.id(of: original)))

@@ -25,8 +25,8 @@ struct SeedBalancerTests {
                     answerer.map { .exchangeAnswered(id, Self.state(of: $0)) } ?? .exchangeFailed(id))
             case .send(let bytes, _):
                 // The member stays alive.
-                for case .ping(let pulse) in try GossipCodec.decode(bytes) {
-                    effects += bench.receive([.ack(incarnation: 0, pulse, seenAt: nil)], from: answerer ?? 0)
+                for case .ping(let payload) in try GossipCodec.decode(bytes) {
+                    effects += bench.receive([.ack(incarnation: 0, payload, seenAt: nil)], from: answerer ?? 0)
                 }
             case .some: break
             case nil:
@@ -39,7 +39,7 @@ struct SeedBalancerTests {
 
     private static func state(of peer: UInt64) -> [UInt8] {
         let entry = StateMessage.Entry(
-            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, holdings: CacheSummary())
+            state: .alive, alive: Bench.alive(peer), load: LoadRecord(), loadAge: 0, cacheSummary: CacheSummary())
         return StateMessage(sender: PeerID(rawValue: peer), bootID: 10, entries: [entry]).encoded()
     }
 
@@ -63,12 +63,12 @@ struct SeedBalancerTests {
     }
 
     @Test func `unplaced steps are gossiped, and cost bytes only while there are some`() throws {
-        var pulse = GossipCodecTests.pulse
-        let plain = GossipCodec.encode([GossipRecord.ping(pulse)])
-        pulse.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
-        let bytes = GossipCodec.encode([GossipRecord.ping(pulse)])
-        #expect(try GossipCodec.decode(bytes) == [.ping(pulse)] && bytes.count == plain.count + 8)
-        #expect(pulse.load.unplaced.counts == ["arm64": 3, "loong64": 96])
-        #expect(pulse.load.isNews(after: GossipCodecTests.load))
+        var payload = GossipCodecTests.payload
+        let plain = GossipCodec.encode([GossipRecord.ping(payload)])
+        payload.load.unplaced = UnplacedSteps(["arm64": 3, "loong64": 100, "other": 1])
+        let bytes = GossipCodec.encode([GossipRecord.ping(payload)])
+        #expect(try GossipCodec.decode(bytes) == [.ping(payload)] && bytes.count == plain.count + 8)
+        #expect(payload.load.unplaced.counts == ["arm64": 3, "loong64": 96])
+        #expect(payload.load.differsSignificantly(after: GossipCodecTests.load))
     }
 }

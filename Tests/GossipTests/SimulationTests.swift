@@ -162,7 +162,7 @@ struct SimulationTests {
         expectNone(cluster.falseDeaths, seed: seed)
         expectNone(AgreementChecker().violations(cluster), seed: seed)
         #expect(!cluster.observations.contains { $0.observer == 3 && $0.change.kind == .suspected })
-        let noticed = cluster.nodes[3].notices.contains { if case .loopWasLate = $0 { true } else { false } }
+        let noticed = cluster.nodes[3].notices.contains { if case .eventLoopStalled = $0 { true } else { false } }
         #expect(noticed)
     }
 

@@ -26,7 +26,7 @@ struct TableChangeTests {
 
     private func down(_ bench: inout Bench, _ peer: UInt64 = 2) throws {
         let entry = try #require(bench.node.local.table[PeerID(rawValue: peer)])
-        bench.takeDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: .dead, at: bench.now)
+        bench.markDown(entry, by: MemberClaim(.dead, entry.member, by: Bench.id), to: .dead, at: bench.now)
     }
 
     // MARK: Alive
@@ -164,7 +164,7 @@ struct TableChangeTests {
 
     @Test func `the dead and departed are forgotten after the tombstones' lifetime, and not before`() throws {
         var configuration = GossipConfiguration()
-        configuration.tombstoneLifetime = .seconds(10)
+        configuration.tombstoneTTL = .seconds(10)
         var bench = try Bench(configuration: configuration, peers: [2, 3])
         try down(&bench)
         _ = bench.receive([Bench.claim(.left, 3, by: 3)], from: 2)
@@ -289,9 +289,9 @@ struct TableChangeTests {
 
     @Test func `holdings are those of the boot that speaks, and are reported when they change`() throws {
         var bench = try Bench(peers: [2, 3])
-        #expect(reports(bench.receive([.holdings(GossipCodecTests.holdings)], from: 2, boot: 11)).isEmpty)
-        #expect(reports(bench.receive([.holdings(GossipCodecTests.holdings)], from: 2)) == [.holdings])
-        #expect(reports(bench.receive([.holdings(GossipCodecTests.holdings)], from: 2)).isEmpty)
+        #expect(reports(bench.receive([.cacheSummary(GossipCodecTests.cacheSummary)], from: 2, boot: 11)).isEmpty)
+        #expect(reports(bench.receive([.cacheSummary(GossipCodecTests.cacheSummary)], from: 2)) == [.cacheSummary])
+        #expect(reports(bench.receive([.cacheSummary(GossipCodecTests.cacheSummary)], from: 2)).isEmpty)
     }
 
     @Test func `user records of members that are up, of this boot, are delivered and passed on`() throws {

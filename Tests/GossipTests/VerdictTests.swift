@@ -8,7 +8,7 @@ struct VerdictTests {
     private static let two = PeerID(rawValue: 2)
 
     private func pings(_ effects: [Membership.Effect], to peer: UInt64) throws -> [ProbePayload] {
-        try records(effects, to: peer).compactMap { if case .ping(let pulse) = $0 { pulse } else { nil } }
+        try records(effects, to: peer).compactMap { if case .ping(let payload) = $0 { payload } else { nil } }
     }
 
     private func ack(_ number: UInt32, by bench: Bench) -> GossipRecord {
@@ -96,7 +96,7 @@ struct VerdictTests {
             at: .zero)
         for peer in UInt64(3)...5 { suspicion.confirm(by: PeerID(rawValue: peer), evidence: .accepted) }
         suspicion.evidence = .silence
-        suspicion.beginAgain(by: Bench.id, at: .zero + .seconds(9))
+        suspicion.restart(by: Bench.id, at: .zero + .seconds(9))
         #expect(suspicion.accusers == [Bench.id])
         // Alone with its accusation.
         #expect(suspicion.deadline(GossipConfiguration(), membersUp: 8) == .zero + .seconds(9 + 10))

@@ -21,10 +21,10 @@ import Testing
             try await stream.send([1])
             #expect(try await stream.receive() == [1])
             let before = try #require(await Self.boot(of: peer, at: right))
-            await left.links.takeBootID(before)
+            await left.links.advanceBootID(before)
             #expect(await left.links.counters().linksBroken == 0, "it has to be higher")
 
-            await left.links.takeBootID(Self.later)
+            await left.links.advanceBootID(Self.later)
             await #expect(throws: WireError.self) { _ = try await stream.receive() }
             await eventually("the other end is closed") { await Self.boot(of: peer, at: right) == nil }
             let again = try await left.links.open("echo", to: right.address, expecting: nil)
@@ -38,7 +38,7 @@ import Testing
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
             let first = try #require(await right.links.datagrams.first { _ in true })
-            await left.links.takeBootID(Self.later)
+            await left.links.advanceBootID(Self.later)
             try await left.links.sendDatagram([2], to: right.address)
             let second = try #require(await right.links.datagrams.first { _ in true })
             #expect(first.senderBootID < Self.later && second.senderBootID == Self.later)
@@ -91,18 +91,18 @@ import Testing
     }
 
     @Test func `a datagram of an earlier boot takes no address from anybody`() {
-        var heard = HeardPeers()
+        var heard = AddressValidator()
         let now = ContinuousClock.now
         let (address, unknown) = (PeerAddress(host: "10.0.0.9", port: 1), PeerAddress(host: "10.0.0.8", port: 1))
-        let (later, earlier) = (DatagramSeal.Receiver(node: 4, bootID: 2), DatagramSeal.Receiver(node: 4, bootID: 1))
-        let other = DatagramSeal.Receiver(node: 5, bootID: 1)
+        let (later, earlier) = (DatagramCipher.Receiver(node: 4, bootID: 2), DatagramCipher.Receiver(node: 4, bootID: 1))
+        let other = DatagramCipher.Receiver(node: 5, bootID: 1)
         for resident in [later, other] {
             heard.heard(resident, at: address, bytes: 80, isBound: true, now: now)
-            let mayAnswer = heard.heardStale(earlier, at: address, bytes: 80, now: now)
+            let mayAnswer = heard.recordStale(earlier, at: address, bytes: 80, now: now)
             #expect(!mayAnswer)
             #expect(heard.permit(1_000, to: address, now: now) == .bound(resident))
         }
-        let mayAnswer = heard.heardStale(earlier, at: unknown, bytes: 80, now: now)
+        let mayAnswer = heard.recordStale(earlier, at: unknown, bytes: 80, now: now)
         #expect(mayAnswer)
         #expect(heard.permit(81, to: unknown, now: now) == .withheld)
         #expect(heard.permit(80, to: unknown, now: now) == .bound(earlier))

@@ -34,7 +34,7 @@ struct TestNode {
 
     static func start(
         keys: ClusterKeyRing, host: String = "127.0.0.1", clusterName: String = "test", identity: NodeIdentity? = nil,
-        times: LinkTimes = LinkTimes(), _ change: (inout PeerLinkConfiguration) -> Void = { _ in }
+        times: LinkTimeouts = LinkTimeouts(), _ change: (inout PeerLinkConfiguration) -> Void = { _ in }
     ) async throws -> TestNode {
         let log = LogLines()
         var configuration = PeerLinkConfiguration(
@@ -77,7 +77,7 @@ struct TestNode {
 
 /// Two nodes of one cluster; stopped when `body` is over.
 func withPair(
-    host: String = "127.0.0.1", times: LinkTimes = LinkTimes(),
+    host: String = "127.0.0.1", times: LinkTimeouts = LinkTimeouts(),
     change: (inout PeerLinkConfiguration) -> Void = { _ in },
     _ body: (TestNode, TestNode) async throws -> Void
 ) async throws {

@@ -108,19 +108,19 @@ extension PeerLinks {
         for _ in 0..<3 { try await left.links.sendDatagram([1], to: right.address) }
         await eventually("taken") { await right.links.counters().datagramsIn == 3 }
         #expect(await right.links.counters().datagramsUnderRetiredKey == 3)
-        let notice = await right.links.otherKeys.first { _ in true }
-        #expect(notice == OtherKey(peer: left.links.peerID, address: left.address))
+        let notice = await right.links.keyMismatches.first { _ in true }
+        #expect(notice == KeyMismatch(peer: left.links.peerID, address: left.address))
         await left.stop()
         await right.stop()
     }
 
     @Test func `who seals with another key is told once a peer and two seconds`() async throws {
-        let (notices, feed) = AsyncStream.makeStream(of: OtherKey.self)
-        let keys = HeardKeys(notices: feed)
+        let (notices, feed) = AsyncStream.makeStream(of: KeyMismatch.self)
+        let keys = PeerKeyTracker(notices: feed)
         let (key, sealing) = (try ClusterKey.generate().fingerprint, try ClusterKey.generate().fingerprint)
         let now = ContinuousClock.now
         for (peer, second) in [(1, 0), (1, 1), (2, 1), (1, 2)] as [(UInt64, Int)] {
-            keys.heardOther(
+            keys.recordMismatch(
                 key, of: PeerID(rawValue: peer), at: PeerAddress(host: "127.0.0.1", port: UInt16(peer)),
                 sealing: sealing, now: now + .seconds(second))
         }

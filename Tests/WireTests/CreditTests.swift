@@ -16,14 +16,14 @@ import Testing
             let rest = messageText(last.0 - (1 << 20) - Self.cost)
             if last.1 {
                 _ = try streams.receive(rest)
-                #expect(throws: LinkFault.self, "an empty one costs as well") { try streams.receive(messageText(0)) }
+                #expect(throws: LinkProtocolError.self, "an empty one costs as well") { try streams.receive(messageText(0)) }
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(rest) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(rest) }
             }
         }
         var streams = try StreamMultiplexer.opened(1)
         for _ in 0..<Self.window / Self.cost { _ = try streams.receive(messageText(0)) }
-        #expect(throws: LinkFault.self) { try streams.receive(messageText(0)) }
+        #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0)) }
     }
 
     private let window = Self.window
@@ -48,7 +48,7 @@ import Testing
         // What was given back is the window, not more.
         _ = try streams.receive(messageText((1 << 20) - Self.cost))
         _ = try streams.receive(messageText((1 << 20) - Self.cost))
-        #expect(throws: LinkFault.self) { try streams.receive(messageText(0)) }
+        #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0)) }
     }
 
     @Test func `no credit for a stream that its peer has ended`() throws {
@@ -102,7 +102,7 @@ import Testing
                 _ = try streams.receive(record)
                 #expect(streams.streams[id]?.sendCredit == window)
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(record) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(record) }
             }
         }
     }

@@ -109,13 +109,13 @@ actor RawSocket {
         let (tap, other) = (try RawSocket(), try RawSocket())
         let (silent, stranger) = (try await tap.bind(), try await other.bind())
         await node.links.know(PeerID(rawValue: 7), bootID: 1, at: silent)
-        for _ in 0...HeardPeers.unansweredMax { try await node.links.sendDatagram([1], to: silent) }
+        for _ in 0...AddressValidator.unansweredMax { try await node.links.sendDatagram([1], to: silent) }
         var sizes: [Int] = []
         for await packet in tap.packets {
             sizes.append(packet.count)
-            if sizes.count > HeardPeers.unansweredMax { break }
+            if sizes.count > AddressValidator.unansweredMax { break }
         }
-        #expect(Set(sizes.dropLast()) == [1 + DatagramSeal.overhead] && sizes.last == WireLimits.silentPacketBytes)
+        #expect(Set(sizes.dropLast()) == [1 + DatagramCipher.overhead] && sizes.last == WireLimits.silentPacketBytes)
         try await node.links.sendDatagram([1], to: stranger)
         #expect(await other.packets.first { _ in true }?.count == 1_200)
         for socket in [tap, other] { await socket.stop() }

@@ -7,7 +7,7 @@ import Testing
 @Suite struct DiscoveryTests {
     /// Beacons on one link that loses nothing; each hears itself too, as multicast does.
     private struct LinkOfBeacons {
-        var beacons: [LinkBeacon]
+        var beacons: [MDNSResponder]
         var wakes: [MonotonicInstant?]
         var found: [[PeerAddress]]
         var now = MonotonicInstant.zero
@@ -15,7 +15,7 @@ import Testing
 
         init(_ count: Int) {
             beacons = (1...count).map { number in
-                LinkBeacon(
+                MDNSResponder(
                     id: PeerID(rawValue: UInt64(number)),
                     addresses: [
                         PeerAddress(host: "10.0.0.\(number)", port: 7_946),
@@ -26,7 +26,7 @@ import Testing
             found = beacons.map { _ in [] }
         }
 
-        mutating func handle(_ event: LinkBeacon.Event, at index: Int) {
+        mutating func handle(_ event: MDNSResponder.Event, at index: Int) {
             var messages: [[UInt8]] = []
             for effect in beacons[index].handle(event, at: now) {
                 switch effect {
@@ -37,7 +37,7 @@ import Testing
             }
             sent += messages
             for message in messages {
-                for other in beacons.indices { handle(.datagram(message, port: LinkBeacon.port), at: other) }
+                for other in beacons.indices { handle(.datagram(message, port: MDNSResponder.port), at: other) }
             }
         }
 
@@ -85,7 +85,7 @@ import Testing
     }
 
     @Test func `hostile answers bound what is kept and never become an address of nobody`() {
-        var beacon = LinkBeacon(
+        var beacon = MDNSResponder(
             id: PeerID(rawValue: 1), addresses: [PeerAddress(host: "10.0.0.1", port: 7_946)],
             random: SplitMix64(seed: 1))
         var found: [PeerAddress] = []
@@ -102,12 +102,12 @@ import Testing
         }
         for number in 0..<1_000 {
             let bytes = answer(number, [10, 1, UInt8(number >> 8), UInt8(number & 255)])
-            let effects = beacon.handle(.datagram(bytes, port: LinkBeacon.port), at: .zero)
+            let effects = beacon.handle(.datagram(bytes, port: MDNSResponder.port), at: .zero)
             for case .found(let now) in effects { found = now }
         }
-        #expect(found.count == LinkBeacon.foundMax)
+        #expect(found.count == MDNSResponder.foundMax)
         for bytes in [[224, 0, 0, 251], [0, 0, 0, 0], [UInt8](repeating: 0, count: 16)] {
-            let effects = beacon.handle(.datagram(answer(0, bytes), port: LinkBeacon.port), at: .zero)
+            let effects = beacon.handle(.datagram(answer(0, bytes), port: MDNSResponder.port), at: .zero)
             #expect(!effects.contains { if case .found = $0 { true } else { false } })
         }
         // From another port it is no multicast DNS.
@@ -118,9 +118,9 @@ import Testing
     @Test func `messages come back as they were`() throws {
         var message = DNSMessage(isResponse: true)
         let name = DNSName(["ABC", "_peerbuild", "_udp", "local"])
-        message.questions = [DNSMessage.Question(name: LinkBeacon.service, kind: 12)]
+        message.questions = [DNSMessage.Question(name: MDNSResponder.service, kind: 12)]
         message.records = [
-            DNSMessage.Record(name: LinkBeacon.service, lifetime: 120, content: .pointer(name)),
+            DNSMessage.Record(name: MDNSResponder.service, lifetime: 120, content: .pointer(name)),
             DNSMessage.Record(
                 name: name, lifetime: 120, content: .service(target: DNSName(["h", "local"]), port: 7_946),
                 isUnique: true),
@@ -164,7 +164,7 @@ import Testing
             bytes.removeLast(Int(random.next() >> 33) % bytes.count)
             guard let message = try? DNSMessage(decoding: bytes) else { continue }
             #expect(message.records.count <= DNSMessage.entriesMax)
-            _ = link.beacons[0].handle(.datagram(bytes, port: LinkBeacon.port), at: link.now)
+            _ = link.beacons[0].handle(.datagram(bytes, port: MDNSResponder.port), at: link.now)
         }
     }
 

@@ -7,18 +7,18 @@ import Testing
 
 /// Bounds of the envelope and of replay windows, to the bit.
 @Suite struct `Bounds of the envelope` {
-    private static func seal(_ ring: ClusterKeyRing, node: UInt64 = 1, boot: UInt64 = 10) throws -> DatagramSeal {
-        try DatagramSeal(keys: ring, clusterName: "c", node: node, bootID: boot)
+    private static func seal(_ ring: ClusterKeyRing, node: UInt64 = 1, boot: UInt64 = 10) throws -> DatagramCipher {
+        try DatagramCipher(keys: ring, clusterName: "c", node: node, bootID: boot)
     }
 
-    private static func open(_ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0) -> DatagramSeal.Result {
+    private static func open(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> DatagramCipher.Result {
         var bytes = packet
         return seal.open(&bytes, now: now)
     }
 
     private static func fields(
-        _ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0
-    ) -> DatagramSeal.Opened? {
+        _ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0
+    ) -> DatagramCipher.Opened? {
         guard case .opened(let opened) = open(&seal, packet, now: now) else { return nil }
         return opened
     }
@@ -68,7 +68,7 @@ import Testing
         let (old, new) = try (ClusterKey.generate(), ClusterKey.generate())
         var ring = ClusterKeyRing(primary: old)
         var sender = try Self.seal(ring)
-        let receiverID = DatagramSeal.Receiver(node: 2, bootID: 20)
+        let receiverID = DatagramCipher.Receiver(node: 2, bootID: 20)
         var receiver = try Self.seal(ring, node: 2, boot: 20)
         let bound = sender.seal([1], for: receiverID)
         let open = sender.seal([2], for: nil)
@@ -96,9 +96,9 @@ import Testing
     @Test func `with a higher boot id packets are sealed under it and opened that are bound to it, no others`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2, boot: 20))
-        let before = sender.seal([1], for: DatagramSeal.Receiver(node: 2, bootID: 20))
-        let after = sender.seal([1], for: DatagramSeal.Receiver(node: 2, bootID: 21))
-        receiver.takeBootID(21)
+        let before = sender.seal([1], for: DatagramCipher.Receiver(node: 2, bootID: 20))
+        let after = sender.seal([1], for: DatagramCipher.Receiver(node: 2, bootID: 21))
+        receiver.advanceBootID(21)
         do { let found = Self.open(&receiver, before); #expect(found == .dropped(.forged)) }
         do { let found = Self.fields(&receiver, after); #expect(found?.counter == 2) }
         let answer = receiver.seal([1], for: nil)
@@ -112,7 +112,7 @@ import Testing
         let sealing = SealingKey(try key.derive("peerbuild datagram 1"))
         /// Seals `plain` as padded, under a header that the sender made.
         func packet(_ plain: [UInt8]) -> [UInt8] {
-            var bytes = Array(sender.seal([], for: nil)[..<DatagramSeal.headerBytes])
+            var bytes = Array(sender.seal([], for: nil)[..<DatagramCipher.headerBytes])
             bytes[0] |= 2
             let header = bytes + Array("c".utf8) + [UInt8](repeating: 0, count: 16)
             bytes += plain + [UInt8](repeating: 0, count: SealingKey.tagBytes)
@@ -220,13 +220,13 @@ import Testing
 @Suite struct `Bounds of addresses` {
     private let now = ContinuousClock.now
     private let address = PeerAddress(host: "10.0.0.9", port: 7_946)
-    private let peer = DatagramSeal.Receiver(node: 4, bootID: 2)
+    private let peer = DatagramCipher.Receiver(node: 4, bootID: 2)
 
     private func address(_ number: Int) -> PeerAddress { PeerAddress(host: "10.0.0.8", port: UInt16(number)) }
 
     @Test func `an address is bound for eight packets without an answer, and for ten minutes`() {
-        var heard = HeardPeers()
-        func permit(_ later: Duration = .zero) -> HeardPeers.Permit {
+        var heard = AddressValidator()
+        func permit(_ later: Duration = .zero) -> AddressValidator.Permit {
             heard.permit(100, to: address, now: now + later)
         }
         heard.know(peer, at: address, now: now)
@@ -239,8 +239,8 @@ import Testing
     }
 
     @Test func `credit is what came, to the byte, and no more than one longest datagram`() {
-        var heard = HeardPeers()
-        func permit(_ bytes: Int) -> HeardPeers.Permit { heard.permit(bytes, to: address, now: now) }
+        var heard = AddressValidator()
+        func permit(_ bytes: Int) -> AddressValidator.Permit { heard.permit(bytes, to: address, now: now) }
         heard.heard(peer, at: address, bytes: 60, isBound: false, now: now)
         heard.heard(peer, at: address, bytes: 40, isBound: false, now: now)
         #expect(permit(101) == .withheld)
@@ -255,12 +255,12 @@ import Testing
     }
 
     @Test func `a proof holds for the node, over its restart, and for nobody else`() {
-        var heard = HeardPeers()
-        let restarted = DatagramSeal.Receiver(node: 4, bootID: 3)
+        var heard = AddressValidator()
+        let restarted = DatagramCipher.Receiver(node: 4, bootID: 3)
         heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
         heard.heard(restarted, at: address, bytes: 10, isBound: false, now: now)
         #expect(heard.permit(9_000, to: address, now: now) == .bound(restarted))
-        let other = DatagramSeal.Receiver(node: 5, bootID: 3)
+        let other = DatagramCipher.Receiver(node: 5, bootID: 3)
         heard.heard(other, at: address, bytes: 10, isBound: false, now: now)
         #expect(heard.permit(11, to: address, now: now) == .withheld)
         heard.heard(restarted, at: address, bytes: 10, isBound: false, now: now)
@@ -268,46 +268,46 @@ import Testing
     }
 
     @Test func `the member table's word counts when it is newer or about another node`() {
-        var heard = HeardPeers()
-        func receiver() -> HeardPeers.Permit { heard.permit(1, to: address, now: now) }
+        var heard = AddressValidator()
+        func receiver() -> AddressValidator.Permit { heard.permit(1, to: address, now: now) }
         heard.heard(peer, at: address, bytes: 100, isBound: false, now: now)
         heard.know(peer, at: address, now: now)
         #expect(heard.permit(101, to: address, now: now) == .withheld, "the same boot is no news")
-        let newer = DatagramSeal.Receiver(node: 4, bootID: 3)
+        let newer = DatagramCipher.Receiver(node: 4, bootID: 3)
         heard.know(newer, at: address, now: now)
         #expect(heard.permit(101, to: address, now: now) == .bound(newer))
         heard.know(peer, at: address, now: now)
         #expect(receiver() == .bound(newer))
-        let other = DatagramSeal.Receiver(node: 9, bootID: 1)
+        let other = DatagramCipher.Receiver(node: 9, bootID: 1)
         heard.know(other, at: address, now: now)
         #expect(receiver() == .bound(other))
     }
 
     @Test func `a packet of an earlier start proves nothing, and is answered in kind only`() {
-        var heard = HeardPeers()
-        let stale = DatagramSeal.Receiver(node: 4, bootID: 1)
-        let isFirst = heard.heardStale(stale, at: address, bytes: 50, now: now)
+        var heard = AddressValidator()
+        let stale = DatagramCipher.Receiver(node: 4, bootID: 1)
+        let isFirst = heard.recordStale(stale, at: address, bytes: 50, now: now)
         #expect(isFirst)
         #expect(heard.permit(51, to: address, now: now) == .withheld)
         #expect(heard.permit(50, to: address, now: now) == .bound(stale))
         heard.heard(peer, at: address, bytes: 10, isBound: true, now: now)
-        let taken = heard.heardStale(stale, at: address, bytes: 50, now: now)
+        let taken = heard.recordStale(stale, at: address, bytes: 50, now: now)
         #expect(!taken)
         #expect(heard.permit(9_000, to: address, now: now) == .bound(peer))
     }
 
     @Test func `4,096 addresses are kept, and new ones when old ones are stale`() {
-        var heard = HeardPeers()
+        var heard = AddressValidator()
         for port in 0..<4_095 { heard.know(peer, at: address(port), now: now) }
         heard.heard(peer, at: address(4_095), bytes: 1, isBound: true, now: now + .seconds(1))
         #expect(heard.count == 4_096)
         heard.know(peer, at: address(5_000), now: now + .seconds(1))
         heard.heard(peer, at: address(5_001), bytes: 1, isBound: true, now: now + .seconds(1))
-        let isStaleKept = heard.heardStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
+        let isStaleKept = heard.recordStale(peer, at: address(5_002), bytes: 1, now: now + .seconds(1))
         #expect(heard.count == 4_096 && !isStaleKept)
         #expect(heard.permit(1, to: address(5_000), now: now) == .open(isKnown: false))
         // Those that are known are kept up in a full table.
-        let newer = DatagramSeal.Receiver(node: 4, bootID: 9)
+        let newer = DatagramCipher.Receiver(node: 4, bootID: 9)
         heard.know(newer, at: address(7), now: now + .seconds(1))
         #expect(heard.permit(1, to: address(7), now: now + .seconds(2)) == .bound(newer))
         heard.know(peer, at: address(5_000), now: now + .seconds(600))

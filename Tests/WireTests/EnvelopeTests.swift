@@ -7,25 +7,25 @@ import Testing
 
 /// Two ends of an envelope, with a known ring.
 private struct Ends {
-    static let receiver = DatagramSeal.Receiver(node: 2, bootID: 20)
-    var sender: DatagramSeal
-    var receiver: DatagramSeal
+    static let receiver = DatagramCipher.Receiver(node: 2, bootID: 20)
+    var sender: DatagramCipher
+    var receiver: DatagramCipher
 
     init(_ ring: ClusterKeyRing, receiverRing: ClusterKeyRing? = nil) throws {
-        sender = try DatagramSeal(keys: ring, clusterName: "c", node: 1, bootID: 10)
-        receiver = try DatagramSeal(
+        sender = try DatagramCipher(keys: ring, clusterName: "c", node: 1, bootID: 10)
+        receiver = try DatagramCipher(
             keys: receiverRing ?? ring, clusterName: "c", node: Self.receiver.node, bootID: Self.receiver.bootID)
     }
 }
 
 @Suite struct `The envelope` {
-    private static func opened(_ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0) -> [UInt8]? {
+    private static func opened(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> [UInt8]? {
         var bytes = packet
         guard case .opened = seal.open(&bytes, now: now) else { return nil }
         return bytes
     }
 
-    private static func cause(_ seal: inout DatagramSeal, _ packet: [UInt8], now: UInt64 = 0) -> DatagramDrop? {
+    private static func cause(_ seal: inout DatagramCipher, _ packet: [UInt8], now: UInt64 = 0) -> DatagramDrop? {
         var bytes = packet
         guard case .dropped(let cause) = seal.open(&bytes, now: now) else { return nil }
         return cause
@@ -55,7 +55,7 @@ private struct Ends {
     @Test func `never uses a nonce twice, also when keys change`() throws {
         let old = try ClusterKey.generate()
         var ring = ClusterKeyRing(primary: old)
-        var seal = try DatagramSeal(keys: ring, clusterName: "c", node: 1, bootID: 10)
+        var seal = try DatagramCipher(keys: ring, clusterName: "c", node: 1, bootID: 10)
         var nonces: Set<[UInt8]> = []
         for number in 0..<3_000 {
             if number == 1_000 {
@@ -74,9 +74,9 @@ private struct Ends {
         let ring = ClusterKeyRing(primary: try .generate())
         var ends = try Ends(ring)
         let packet = ends.sender.seal([7], for: Ends.receiver)
-        var third = try DatagramSeal(keys: ring, clusterName: "c", node: 3, bootID: 20)
-        var restarted = try DatagramSeal(keys: ring, clusterName: "c", node: 2, bootID: 21)
-        var other = try DatagramSeal(keys: ring, clusterName: "d", node: 2, bootID: 20)
+        var third = try DatagramCipher(keys: ring, clusterName: "c", node: 3, bootID: 20)
+        var restarted = try DatagramCipher(keys: ring, clusterName: "c", node: 2, bootID: 21)
+        var other = try DatagramCipher(keys: ring, clusterName: "d", node: 2, bootID: 20)
         do { let found = Self.cause(&third, packet); #expect(found == .forged) }
         do { let found = Self.cause(&restarted, packet); #expect(found == .forged) }
         do { let found = Self.cause(&other, packet); #expect(found == .foreign) }
@@ -124,7 +124,7 @@ private struct Ends {
         try ends.receiver.replaceKeys(ring)
         do { let found = Self.cause(&ends.receiver, packets[2], now: 1_100); #expect(found == .retiredKey) }
         // What seals is the new key.
-        var away = try DatagramSeal(keys: ClusterKeyRing(primary: old), clusterName: "c", node: 9, bootID: 1)
+        var away = try DatagramCipher(keys: ClusterKeyRing(primary: old), clusterName: "c", node: 9, bootID: 1)
         do { let found = Self.cause(&away, ends.receiver.seal([1], for: nil)); #expect(found == .foreign) }
     }
 
@@ -151,10 +151,10 @@ private struct Ends {
     }
 
     @Test func `an address that has proved nothing gets no more bytes than it sent`() {
-        var heard = HeardPeers()
+        var heard = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
-        let peer = DatagramSeal.Receiver(node: 4, bootID: 1)
+        let peer = DatagramCipher.Receiver(node: 4, bootID: 1)
         func maySend(_ bytes: Int) -> Bool {
             heard.permit(bytes, to: address, now: now) != .withheld
         }
@@ -167,31 +167,31 @@ private struct Ends {
         heard.heard(peer, at: address, bytes: 44, isBound: true, now: now)
         #expect(maySend(1_200))
         // Somebody else at that address has to prove itself again.
-        heard.heard(DatagramSeal.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
+        heard.heard(DatagramCipher.Receiver(node: 5, bootID: 1), at: address, bytes: 50, isBound: false, now: now)
         #expect(!maySend(51))
         for port in 0..<UInt16(10_000) {
             heard.heard(peer, at: PeerAddress(host: "10.0.0.8", port: port), bytes: 1, isBound: false, now: now)
         }
-        #expect(heard.count <= HeardPeers.addressesMax)
+        #expect(heard.count <= AddressValidator.addressesMax)
     }
 
     @Test func `packets are bound to who is known until nothing comes back`() {
-        var heard = HeardPeers()
+        var heard = AddressValidator()
         let now = ContinuousClock.now
         let address = PeerAddress(host: "10.0.0.9", port: 7_946)
-        let peer = DatagramSeal.Receiver(node: 4, bootID: 1)
-        func receiver(_ later: Duration = .zero) -> DatagramSeal.Receiver? {
+        let peer = DatagramCipher.Receiver(node: 4, bootID: 1)
+        func receiver(_ later: Duration = .zero) -> DatagramCipher.Receiver? {
             guard case .bound(let receiver) = heard.permit(100, to: address, now: now + later) else { return nil }
             return receiver
         }
         #expect(receiver() == nil)
         heard.know(peer, at: address, now: now)
-        for _ in 0..<HeardPeers.unansweredMax { #expect(receiver() == peer) }
+        for _ in 0..<AddressValidator.unansweredMax { #expect(receiver() == peer) }
         #expect(receiver() == nil, "it may have started anew")
-        let restarted = DatagramSeal.Receiver(node: 4, bootID: 2)
+        let restarted = DatagramCipher.Receiver(node: 4, bootID: 2)
         heard.heard(restarted, at: address, bytes: 80, isBound: true, now: now)
         heard.know(peer, at: address, now: now)
         #expect(receiver() == restarted, "an older word changes nothing")
-        #expect(receiver(HeardPeers.freshFor) == nil)
+        #expect(receiver(AddressValidator.entryTTL) == nil)
     }
 }

@@ -71,7 +71,7 @@ import UVLoop
         let record = RecordText.of(.dataEnd, stream: 1, data: [UInt8](repeating: 0, count: 16 << 10))
         let allowed = WireLimits.windowBytes / ((16 << 10) + WireLimits.frameCost)
         for _ in 0..<allowed { _ = try streams.receive(record) }
-        #expect(throws: LinkFault.self) { try streams.receive(record) }
+        #expect(throws: LinkProtocolError.self) { try streams.receive(record) }
     }
 
     @Test func `replay windows admit each counter once, in any order`() {
@@ -150,7 +150,7 @@ actor RawClient {
 
 @Suite(.serialized) struct `Strangers at the listener` {
     @Test(arguments: UInt64(0)..<8) func `garbage closes the connection and nothing else`(_ seed: UInt64) async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.handshake = .seconds(1)
         try await withPair(times: times) { left, right in
             var random = SplitMix64(seed: seed)

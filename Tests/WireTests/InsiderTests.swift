@@ -84,7 +84,7 @@ private struct Insider {
                 let events = try listener.receive(proof)
                 #expect(events == [.established(peer: PeerID(rawValue: own.id), bootID: 9)])
             } else {
-                #expect(throws: Handshake.Fault.unproved, "\(lie)") { _ = try listener.receive(proof) }
+                #expect(throws: Handshake.Failure.unauthenticated, "\(lie)") { _ = try listener.receive(proof) }
                 #expect(!listener.isEstablished)
             }
         }

@@ -94,12 +94,12 @@ import Wire
     }
 
     @Test func `who waits for its turn is told so until it is served`() async throws {
-        var times = LinkTimes()
-        times.waitingPulse = .milliseconds(10)
+        var times = LinkTimeouts()
+        times.queuedKeepaliveInterval = .milliseconds(10)
         try await withPair(times: times) {
             $0.servedBulkMax = 1
         } _: { left, right in
-            await right.links.setWaitingMessage { $0 == "echo" ? [7] : nil }
+            await right.links.setQueuedMessage { $0 == "echo" ? [7] : nil }
             let first = try await left.links.open("echo", to: right.address, expecting: nil, priority: .prefetch)
             try await first.send([1])
             #expect(try await first.receive() == [1])
@@ -121,7 +121,7 @@ import Wire
     }
 
     @Test func `connections that say nothing keep nobody out for long`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.handshake = .seconds(60)
         try await withPair(times: times) { left, right in
             var clients: [RawClient] = []
@@ -161,7 +161,7 @@ import Wire
     }
 
     @Test func `a damaged record and a wrong key are counted as what they are`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.ping = .milliseconds(50)
         times.silence = .seconds(3)
         try await withPair(times: times) { left, right in

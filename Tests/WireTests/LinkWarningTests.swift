@@ -15,8 +15,8 @@ extension PeerLinks {
 
     /// As if `count` warnings of this cause, and no other, had come so long ago.
     fileprivate func haveWarned(of cause: Warning, count: Int, ago: Duration) {
-        journal.warnings = RateLimitedLog()
-        for _ in 0..<count { _ = journal.warnings.due(cause, at: now - ago) }
+        telemetry.warnings = RateLimitedLog()
+        for _ in 0..<count { _ = telemetry.warnings.due(cause, at: now - ago) }
     }
 }
 

@@ -38,7 +38,7 @@ import Testing
         #expect(order.count { $0 == prefetch } == 32 || order.count { $0 == prefetch } == 31)
         // One of seventeen frames goes to the least urgent, so it is there before the others are done.
         let firstPrefetch = try #require(order.firstIndex(of: prefetch))
-        #expect(firstPrefetch == TurnQueues.patience && firstPull > firstPrefetch)
+        #expect(firstPrefetch == StreamScheduler.starvationLimit && firstPull > firstPrefetch)
         let turns = order.filter { pulls.contains($0) }
         #expect(zip(turns, turns.dropFirst()).allSatisfy { $0 != $1 })
     }
@@ -68,7 +68,7 @@ import Testing
         for record in records {
             var streams = StreamMultiplexer(isDialer: false)
             _ = try streams.receive(RecordText.open(1))
-            #expect(throws: LinkFault.self, "\(record)") { try streams.receive(record) }
+            #expect(throws: LinkProtocolError.self, "\(record)") { try streams.receive(record) }
         }
     }
 
@@ -85,7 +85,7 @@ import Testing
                 let taken = streams.take(1)
                 #expect(taken == .message([7] + second))
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(rest) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(rest) }
             }
         }
     }
@@ -104,7 +104,7 @@ import Testing
             id += 2
         }
         #expect(opened == WireLimits.streamsMax * 2)
-        #expect(fault is LinkFault)
+        #expect(fault is LinkProtocolError)
         #expect(streams.streamCount == WireLimits.streamsMax * 2)
     }
 

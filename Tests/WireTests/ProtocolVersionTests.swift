@@ -58,7 +58,7 @@ import Testing
         _ = try listener.receive(dialer.takeHandshakeOutput())
         var reply = listener.takeHandshakeOutput()
         reply[2] += 1
-        #expect(throws: Handshake.Fault.wrongKey) { _ = try dialer.receive(reply) }
+        #expect(throws: Handshake.Failure.wrongKey) { _ = try dialer.receive(reply) }
     }
 
     @Test func `the handler of a stream receives the caller's traceparent`() async throws {

@@ -70,7 +70,7 @@ import Testing
         }
         for length in [16, 65_600 + 17] {
             var copy = listener
-            #expect(throws: LinkFault.self) {
+            #expect(throws: LinkProtocolError.self) {
                 try copy.receive((0..<4).map { UInt8(length >> ((3 - $0) * 8) & 255) })
             }
         }

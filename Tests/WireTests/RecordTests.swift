@@ -68,7 +68,7 @@ import Testing
             fault = error
         }
         // A record that was cut is read with what follows it, and may announce any length.
-        let isNoticed = mischief == .cut ? fault is LinkFault : fault as? LinkFault == .damaged
+        let isNoticed = mischief == .cut ? fault is LinkProtocolError : fault as? LinkProtocolError == .damaged
         #expect(isNoticed, "\(String(describing: fault))")
         #expect(!events.contains(.stream(.readable(stream: id))) || mischief == .repeated)
     }
@@ -129,7 +129,7 @@ import Testing
         for (message, length) in lengths.enumerated() {
             for byte in stride(from: 0, to: length, by: 3) {
                 var (dialer, listener) = try machines(keys: keys)
-                #expect(throws: Handshake.Fault.self, "message \(message), byte \(byte)") {
+                #expect(throws: Handshake.Failure.self, "message \(message), byte \(byte)") {
                     var hello = try dialer.takeOutput().bytes
                     if message == 0 { hello[byte] ^= 1 }
                     _ = try listener.receive(hello)
@@ -152,7 +152,7 @@ import Testing
             var copy = listener
             var wrong = hello
             wrong[byte] ^= 1
-            #expect(throws: Handshake.Fault.self, "byte \(byte)") { _ = try copy.receive(wrong) }
+            #expect(throws: Handshake.Failure.self, "byte \(byte)") { _ = try copy.receive(wrong) }
             #expect(try copy.takeOutput().bytes.isEmpty)
         }
         _ = try listener.receive(hello)
@@ -179,11 +179,11 @@ import Testing
         var (dialer, listener) = try machines()
         var hello = try dialer.takeOutput().bytes
         hello[3] = UInt8(ascii: "9")
-        #expect(throws: Handshake.Fault.otherVersion) { _ = try listener.receive(hello) }
+        #expect(throws: Handshake.Failure.otherVersion) { _ = try listener.receive(hello) }
         guard RecordAlgorithm.available.count > 1 else { return }
         var (chacha, aes) = try machines {
             $1.ciphers = $0 == .dialer ? [.chacha20Poly1305] : [.aes256GCM]
         }
-        #expect(throws: Handshake.Fault.noCipher) { _ = try exchange(&chacha, &aes) }
+        #expect(throws: Handshake.Failure.noCipher) { _ = try exchange(&chacha, &aes) }
     }
 }

@@ -80,7 +80,7 @@ actor Relay {
 
 @Suite struct `A peer that hangs` {
     @Test func `is noticed by its silence, on both sides`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.ping = .milliseconds(50)
         times.silence = .seconds(1)
         try await withPair(times: times) { left, right in
@@ -103,7 +103,7 @@ actor Relay {
     }
 
     @Test func `a dialer gives up on a listener that says nothing`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.handshake = .seconds(1)
         try await withPair(times: times) { left, right in
             let relay = try Relay(to: right.address)

@@ -8,7 +8,7 @@ import Testing
     private static let cost = 32
 
     @Test func `the least urgent has one turn after each sixteen, again and again`() {
-        var turns = TurnQueues()
+        var turns = StreamScheduler()
         var order: [UInt32] = []
         turns.append(1, .control)
         turns.append(2, .prefetch)
@@ -19,7 +19,7 @@ import Testing
         }
         #expect(order.indices.filter { order[$0] == 2 } == [16, 33, 50, 67])
         // Alone, or without leave, nobody is passed over.
-        var alone = TurnQueues()
+        var alone = StreamScheduler()
         alone.append(2, .pull)
         #expect(!alone.isWaiting(allowsBulk: false) && alone.isWaiting(allowsBulk: true))
         let kept = alone.next(allowsBulk: false)
@@ -31,13 +31,13 @@ import Testing
     @Test func `a side opens 1,024 streams at once, and no more numbers than there are`() throws {
         var streams = StreamMultiplexer(isDialer: true)
         for _ in 0..<1_024 { _ = try streams.open(service: "x") }
-        #expect(throws: StreamMultiplexer.OpenFault.self) { try streams.open(service: "x") }
+        #expect(throws: StreamMultiplexer.OpenError.self) { try streams.open(service: "x") }
         streams.reset(1)
         #expect(try streams.open(service: "x") == 2_049)
         var old = StreamMultiplexer(isDialer: true)
         old.nextOwn = .max - 4
         #expect(try old.open(service: "x") == .max - 4)
-        #expect(throws: StreamMultiplexer.OpenFault.self) { try old.open(service: "x") }
+        #expect(throws: StreamMultiplexer.OpenError.self) { try old.open(service: "x") }
     }
 
     @Test func `a peer's streams are counted apart from the own`() throws {
@@ -56,7 +56,7 @@ import Testing
                 #expect(events.isEmpty)
                 id += 2
             }
-            #expect(throws: LinkFault.self) {
+            #expect(throws: LinkProtocolError.self) {
                 var copy = streams
                 _ = try copy.receive(RecordText.open(id))
             }
@@ -74,7 +74,7 @@ import Testing
             RecordText.open(8), RecordText.open(0),
         ] {
             var copy = streams
-            #expect(throws: LinkFault.self) { try copy.receive(record) }
+            #expect(throws: LinkProtocolError.self) { try copy.receive(record) }
         }
     }
 
@@ -90,16 +90,16 @@ import Testing
             }
             for id in [0, 4, 5] as [UInt32] {
                 var copy = streams
-                #expect(throws: LinkFault.self, "\(type) \(id)") { try copy.receive(RecordText.of(type, stream: id)) }
+                #expect(throws: LinkProtocolError.self, "\(type) \(id)") { try copy.receive(RecordText.of(type, stream: id)) }
             }
         }
         for id in [0, 4, 5] as [UInt32] {
             var copy = streams
-            #expect(throws: LinkFault.self) {
+            #expect(throws: LinkProtocolError.self) {
                 try copy.receive(RecordText.of(.credit, stream: id, data: [0, 0, 0, 1]))
             }
         }
-        #expect(throws: LinkFault.self) { try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3])) }
+        #expect(throws: LinkProtocolError.self) { try streams.receive(RecordText.of(.ping, stream: 0, data: [1, 2, 3])) }
     }
 
     @Test func `nothing comes after a stream's end, which comes after whole messages`() throws {
@@ -108,11 +108,11 @@ import Testing
         _ = try streams.receive(finish)
         for record in [finish, messageText(1)] {
             var copy = streams
-            #expect(throws: LinkFault.self) { try copy.receive(record) }
+            #expect(throws: LinkProtocolError.self) { try copy.receive(record) }
         }
         var inside = try StreamMultiplexer.opened(1)
         _ = try inside.receive(RecordText.of(.data, stream: 1, data: [0, 0, 0, 9, 1]))
-        #expect(throws: LinkFault.self) { try inside.receive(finish) }
+        #expect(throws: LinkProtocolError.self) { try inside.receive(finish) }
         let isSent = streams.send([1], on: 1)
         streams.finish(1)
         let isSentLate = streams.send([1], on: 1)
@@ -177,7 +177,7 @@ import Testing
     @Test func `a message has 1 MiB at most, announced or whole`() throws {
         var whole = try StreamMultiplexer.opened(1)
         _ = try whole.receive(messageText(1 << 20))
-        #expect(throws: LinkFault.self) { try whole.receive(messageText((1 << 20) + 1)) }
+        #expect(throws: LinkProtocolError.self) { try whole.receive(messageText((1 << 20) + 1)) }
         for (rest, isFine) in [((1 << 20) - 1, true), (1 << 20, false)] {
             var streams = try StreamMultiplexer.opened(1)
             let record = RecordText.of(
@@ -185,7 +185,7 @@ import Testing
             if isFine {
                 _ = try streams.receive(record)
             } else {
-                #expect(throws: LinkFault.self) { try streams.receive(record) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(record) }
             }
         }
     }
@@ -204,9 +204,9 @@ import Testing
                 try announce(127, 1 << 20)
                 #expect(streams.held == 64 << 20)
                 _ = try streams.receive(RecordText.open(129))
-                #expect(throws: LinkFault.self) { try streams.receive(messageText(0, on: 129)) }
+                #expect(throws: LinkProtocolError.self) { try streams.receive(messageText(0, on: 129)) }
             } else {
-                #expect(throws: LinkFault.self) { try announce(127, (1 << 20) + last) }
+                #expect(throws: LinkProtocolError.self) { try announce(127, (1 << 20) + last) }
             }
         }
     }

@@ -195,7 +195,7 @@ import Wire
     }
 
     @Test func `an idle link is closed on both sides and dialed again when needed`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.idle = .milliseconds(100)
         try await withPair(times: times) { left, right in
             do {
@@ -217,7 +217,7 @@ import Wire
     }
 
     @Test func `pings keep a quiet stream's link alive`() async throws {
-        var times = LinkTimes()
+        var times = LinkTimeouts()
         times.ping = .milliseconds(50)
         times.silence = .seconds(2)
         try await withPair(times: times) { left, right in

@@ -10,7 +10,7 @@ struct WireDecoding {
     private(set) var replies: [[UInt8]] = []
     private(set) var proofs: [[UInt8]] = []
     private(set) var records: [[UInt8]] = []
-    private var seal: DatagramSeal
+    private var seal: DatagramCipher
     /// Machines that wait for a hello, for a reply and for a proof; each input is given to a copy.
     private let listening: LinkMachine
     private let dialing: LinkMachine
@@ -19,10 +19,10 @@ struct WireDecoding {
     init() throws {
         let ring = ClusterKeyRing(primary: try .generate(), others: [try .generate()])
         let identities = [try NodeIdentity.generate(), try NodeIdentity.generate()]
-        seal = try DatagramSeal(keys: ring, clusterName: "fuzz", node: identities[1].id, bootID: 7)
-        var sender = try DatagramSeal(keys: ring, clusterName: "fuzz", node: identities[0].id, bootID: 7)
+        seal = try DatagramCipher(keys: ring, clusterName: "fuzz", node: identities[1].id, bootID: 7)
+        var sender = try DatagramCipher(keys: ring, clusterName: "fuzz", node: identities[0].id, bootID: 7)
         for (bound, padding) in [(false, 0), (true, 0), (false, 512)] {
-            let receiver = bound ? DatagramSeal.Receiver(node: identities[1].id, bootID: 7) : nil
+            let receiver = bound ? DatagramCipher.Receiver(node: identities[1].id, bootID: 7) : nil
             datagrams.append(sender.seal([UInt8](repeating: 5, count: 60), for: receiver, paddedTo: padding))
         }
         var dialer = try Self.machine(.dialer, ring, identities[0])

@@ -7,8 +7,8 @@ package struct DiskGauge: Sendable {
     /// How long a node waits with the next collection when one did not make the room: what is in use may be over by then.
     ///
     /// Twice as long each time that it did not, until there is work again.
-    package static let patience: Int64 = 10_000_000_000
-    package static let patienceMax: Int64 = 600_000_000_000
+    package static let backoffMin: Int64 = 10_000_000_000
+    package static let backoffMax: Int64 = 600_000_000_000
     /// Between two collections while there is work.
     package static let period: Int64 = 60_000_000_000
     /// Between two collections while there is none: things grow old.
@@ -51,14 +51,14 @@ package struct DiskGauge: Sendable {
     package mutating func collected(since began: Int64, at now: Int64, hasRoom: Bool) {
         collected = now
         cost = max(0, now - began)
-        rest = hasRoom ? 0 : min(max(2 * rest, Self.patience), Self.patienceMax)
+        rest = hasRoom ? 0 : min(max(2 * rest, Self.backoffMin), Self.backoffMax)
         hasWorked = false
     }
 
     /// Notes that work begins: the next regular collection comes soon.
     package mutating func noteWork() {
         hasWorked = true
-        rest = min(rest, Self.patience)
+        rest = min(rest, Self.backoffMin)
     }
 
     /// Bytes of all that the node keeps when the disk has `free` bytes; nil before the first account.

@@ -90,7 +90,7 @@ struct AntiEntropy: Sendable {
     ) {
         precondition(purpose != .repair(local.id), "\(local.id) exchanges states with itself")
         let id = begin(purpose, at: now, period: local.configuration.period)
-        let state = local.wholeState(at: now)
+        let state = local.fullState(at: now)
         local.outbox.effects.append(.exchange(id, to: address, expecting: peer, state))
     }
 
@@ -107,7 +107,7 @@ struct AntiEntropy: Sendable {
     }
 
     /// Exchanges states with the sender of a datagram, which may be a stranger.
-    mutating func wholeRepair(with origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func fullRepair(with origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         local.outbox.counters.antiEntropy.byStream += 1
         let address = local.table[origin.id]?.address ?? origin.source
         exchange(for: .repair(origin.id), to: address, expecting: origin.id, at: now, as: &local)
@@ -119,14 +119,14 @@ struct AntiEntropy: Sendable {
             wantsRepair(
                 at: now, tableChangedAt: local.table.changedAt, isFar: true, period: local.configuration.period)
         else { return }
-        wholeRepair(with: origin, at: now, as: &local)
+        fullRepair(with: origin, at: now, as: &local)
     }
 
     // MARK: By datagrams
 
     /// The other's state hash differs from this node's.
-    mutating func repair(_ origin: Origin, _ pulse: ProbePayload, at now: MonotonicInstant, as local: inout LocalNode) {
-        let difference = abs(Int(pulse.upCount) - min(local.table.up.count, Int(UInt16.max)))
+    mutating func repair(_ origin: Origin, _ payload: ProbePayload, at now: MonotonicInstant, as local: inout LocalNode) {
+        let difference = abs(Int(payload.upCount) - min(local.table.up.count, Int(UInt16.max)))
         let isStranger = !local.table.knows(origin)
         let isFar = difference > Self.farCount || isStranger
         guard local.stage == .running,
@@ -134,11 +134,11 @@ struct AntiEntropy: Sendable {
                 at: now, tableChangedAt: local.table.changedAt, isFar: isFar, period: local.configuration.period)
         else { return }
         local.outbox.counters.antiEntropy.differencesSeen += 1
-        if isFar || local.table.isFull { return wholeRepair(with: origin, at: now, as: &local) }
+        if isFar || local.table.isFull { return fullRepair(with: origin, at: now, as: &local) }
         local.outbox.counters.antiEntropy.byDatagrams += 1
         let count = Buckets.count(members: local.table.count, datagramBytesMax: local.configuration.datagramBytesMax)
         local.outbox.sendPacked(
-            [.buckets(local.table.bucketHashes(count: count))], to: local.table.answerAddress(origin), at: now)
+            [.buckets(local.table.bucketHashes(count: count))], to: local.table.replyAddress(origin), at: now)
     }
 
     /// Answers with the buckets that differ; never to strangers, and never more than the requester will have use for.
@@ -154,22 +154,22 @@ struct AntiEntropy: Sendable {
         guard !differing.isEmpty else { return }
         let records = differing.prefix(Self.bucketsByDatagramMax).map { index in
             GossipRecord.bucket(
-                index: UInt16(index), of: UInt16(count), local.table.standings(inBucket: index, of: count))
+                index: UInt16(index), of: UInt16(count), local.table.statuses(inBucket: index, of: count))
         }
         let fits = records.allSatisfy { GossipCodec.encode($0).count <= local.configuration.datagramBytesMax }
         guard differing.count <= Self.bucketsByDatagramMax, fits else {
             return exchangeOnce(with: origin.id, at: now, as: &local)
         }
-        local.outbox.sendPacked(records, to: local.table.answerAddress(origin), at: now)
+        local.outbox.sendPacked(records, to: local.table.replyAddress(origin), at: now)
     }
 
     /// Sends the records that a member lacks.
     func wanted(_ ids: [PeerID], by origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         guard local.stage == .running, local.table.knows(origin) else { return }
         let records = ids.prefix(Self.wantedMax).compactMap { id in
-            local.table[id].map { GossipRecord(telling: $0.member, by: local.id) }
+            local.table[id].map { GossipRecord(describing: $0.member, by: local.id) }
         }
-        local.outbox.sendPacked(records, to: local.table.answerAddress(origin), at: now)
+        local.outbox.sendPacked(records, to: local.table.replyAddress(origin), at: now)
     }
 }
 
@@ -202,7 +202,7 @@ extension MemberTable {
     }
 
     /// All that is known of the members in one bucket, the down included, by id.
-    func standings(inBucket index: Int, of count: Int) -> [MemberStatus] {
+    func statuses(inBucket index: Int, of count: Int) -> [MemberStatus] {
         ids.filter { Buckets.index(of: $0, count: count) == index }.sorted().compactMap { id in
             self[id].map {
                 MemberStatus(

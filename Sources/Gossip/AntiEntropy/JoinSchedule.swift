@@ -8,7 +8,7 @@ struct JoinSchedule: Sendable {
         var peer: PeerID?
         var failures = 0
         var nextAt: MonotonicInstant
-        var isAsking = false
+        var isJoining = false
         /// Answers so far from nodes that do not advertise this address, which suggests a load balancer.
         var indirectAnswers = 0
 
@@ -16,18 +16,18 @@ struct JoinSchedule: Sendable {
         var needsRedial: Bool { (1...JoinSchedule.redialsMax).contains(indirectAnswers) }
     }
 
-    static let backOffMin: Duration = .seconds(1)
-    static let backOffMax: Duration = .seconds(60)
+    static let backoffMin: Duration = .seconds(1)
+    static let backoffMax: Duration = .seconds(60)
     /// A seed that is a member is looked at again after this long.
     static let checkInterval: Duration = .seconds(5)
     /// Between two attempts of a node that has just started and is alone; also the first delay of a redial.
-    static let startupRetry: Duration = .milliseconds(250)
+    static let startupRetryDelay: Duration = .milliseconds(250)
     /// Redials of a load balancer, with doubling delays: about a minute in all.
     static let redialsMax = 8
     static let seedsMax = 64
     static let rememberedMax = 256
     /// Remembered members that are asked at once.
-    static let rememberedAtOnce = 3
+    static let rememberedBatchSize = 3
 
     private(set) var seeds: [Contact] = []
     private var remembered: [PeerAddress]
@@ -38,11 +38,11 @@ struct JoinSchedule: Sendable {
     private var nextLookUpAt: MonotonicInstant?
     /// Looking up since; no answer by `lookUpLimit` is taken for the old answer.
     private var lookUpDeadline: MonotonicInstant?
-    private var vainLookUps = 0
+    private var emptyLookUps = 0
     /// Whether the node is alone and within its seed timeout; it retries without backoff then.
     var isStarting = false
 
-    static let lookUpLimit: Duration = .seconds(5)
+    static let lookUpTimeout: Duration = .seconds(5)
 
     init(remembered: [MemberSnapshot], own: PeerID) {
         self.remembered = remembered.filter { $0.id != own }.prefix(Self.rememberedMax).map(\.address)
@@ -56,38 +56,38 @@ struct JoinSchedule: Sendable {
         }
         seeds = kept
         if rememberedNextAt == nil, !remembered.isEmpty { rememberedNextAt = now }
-        if nextLookUpAt == nil { nextLookUpAt = now + (seeds.isEmpty ? Self.backOffMin : Self.backOffMax) }
+        if nextLookUpAt == nil { nextLookUpAt = now + (seeds.isEmpty ? Self.backoffMin : Self.backoffMax) }
     }
 
     /// Whether the names are to be looked up now; a yes counts as begun.
     mutating func wantsLookUp(at now: MonotonicInstant, hasDue: Bool, random: inout SplitMix64) -> Bool {
         guard lookUpDeadline == nil, hasDue || nextLookUpAt.map({ $0 <= now }) == true else { return false }
-        lookUpDeadline = now + Self.lookUpLimit
-        let failures = isStarting ? 0 : seeds.isEmpty ? vainLookUps + 1 : 6
-        nextLookUpAt = now + Self.backOff(failures: failures, random: &random)
-        if seeds.isEmpty, !isStarting { vainLookUps += 1 }
+        lookUpDeadline = now + Self.lookUpTimeout
+        let failures = isStarting ? 0 : seeds.isEmpty ? emptyLookUps + 1 : 6
+        nextLookUpAt = now + Self.backoff(failures: failures, random: &random)
+        if seeds.isEmpty, !isStarting { emptyLookUps += 1 }
         return true
     }
 
     mutating func lookedUp(at now: MonotonicInstant) {
         lookUpDeadline = nil
-        if !seeds.isEmpty { vainLookUps = 0 }
+        if !seeds.isEmpty { emptyLookUps = 0 }
     }
 
     /// Whether the resolver was silent for too long: the addresses known are tried.
-    mutating func gaveUpLookUp(at now: MonotonicInstant) -> Bool {
+    mutating func lookUpTimedOut(at now: MonotonicInstant) -> Bool {
         guard let deadline = lookUpDeadline, deadline <= now else { return false }
         lookUpDeadline = nil
         return true
     }
 
     var nextAt: MonotonicInstant? {
-        let tries = lookUpDeadline ?? seeds.filter { !$0.isAsking }.map(\.nextAt).min()
+        let tries = lookUpDeadline ?? seeds.filter { !$0.isJoining }.map(\.nextAt).min()
         return [tries, lookUpDeadline == nil ? nextLookUpAt : nil, rememberedNextAt].compactMap(\.self).min()
     }
 
     /// The seeds whose time has come; the caller says per seed whether it is asked.
-    func dueSeeds(at now: MonotonicInstant) -> [Contact] { seeds.filter { !$0.isAsking && $0.nextAt <= now } }
+    func dueSeeds(at now: MonotonicInstant) -> [Contact] { seeds.filter { !$0.isJoining && $0.nextAt <= now } }
 
     mutating func postpone(_ address: PeerAddress, at now: MonotonicInstant) {
         change(address) { $0.nextAt = now + Self.checkInterval }
@@ -95,8 +95,8 @@ struct JoinSchedule: Sendable {
 
     mutating func asked(_ address: PeerAddress) {
         change(address) {
-            precondition(!$0.isAsking, "the seed \(address) is asked twice at once")
-            $0.isAsking = true
+            precondition(!$0.isJoining, "the seed \(address) is asked twice at once")
+            $0.isJoining = true
         }
     }
 
@@ -110,9 +110,9 @@ struct JoinSchedule: Sendable {
         change(address) {
             $0.peer = peer
             $0.failures = 0
-            $0.isAsking = false
+            $0.isJoining = false
             $0.indirectAnswers = isIndirect ? $0.indirectAnswers + 1 : 0
-            $0.nextAt = now + ($0.needsRedial ? Self.startupRetry * (1 << before.indirectAnswers) : Self.checkInterval)
+            $0.nextAt = now + ($0.needsRedial ? Self.startupRetryDelay * (1 << before.indirectAnswers) : Self.checkInterval)
         }
         return !before.needsRedial && (before.peer != peer || before.failures > 0)
     }
@@ -120,11 +120,11 @@ struct JoinSchedule: Sendable {
     /// Returns whether this is the first failure in a row.
     mutating func failed(_ address: PeerAddress, at now: MonotonicInstant, random: inout SplitMix64) -> Bool {
         guard let before = seeds.first(where: { $0.address == address }) else { return false }
-        let delay = isStarting ? Self.startupRetry : Self.backOff(failures: before.failures, random: &random)
+        let delay = isStarting ? Self.startupRetryDelay : Self.backoff(failures: before.failures, random: &random)
         let failures = isStarting ? 1 : before.failures + 1
         change(address) {
             $0.failures = failures
-            $0.isAsking = false
+            $0.isJoining = false
             $0.nextAt = now + delay
         }
         return before.failures == 0
@@ -138,20 +138,20 @@ struct JoinSchedule: Sendable {
             rememberedNextAt = now + Self.checkInterval
             return []
         }
-        let batch = (0..<min(Self.rememberedAtOnce, remembered.count)).map {
+        let batch = (0..<min(Self.rememberedBatchSize, remembered.count)).map {
             remembered[(cursor + $0) % remembered.count]
         }
         cursor = (cursor + batch.count) % remembered.count
         // A whole lap without an answer lengthens the wait.
-        let laps = rounds * Self.rememberedAtOnce / remembered.count
+        let laps = rounds * Self.rememberedBatchSize / remembered.count
         rounds += 1
-        rememberedNextAt = now + Self.backOff(failures: laps, random: &random)
+        rememberedNextAt = now + Self.backoff(failures: laps, random: &random)
         return batch
     }
 
     /// 1 s, 2 s, 4 s … 60 s, each ± 10 %, so that seeds that come back are not met by all at once.
-    private static func backOff(failures: Int, random: inout SplitMix64) -> Duration {
-        let base = min(backOffMax, backOffMin * (1 << min(failures, 6)))
+    private static func backoff(failures: Int, random: inout SplitMix64) -> Duration {
+        let base = min(backoffMax, backoffMin * (1 << min(failures, 6)))
         let jitter = Double(random.next() >> 11) / Double(1 << 53)
         return base * (0.9 + 0.2 * jitter)
     }

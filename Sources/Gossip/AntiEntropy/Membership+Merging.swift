@@ -33,7 +33,7 @@ extension Membership {
         for seed in joining.dueSeeds(at: now) {
             if isMember(seed) { joining.postpone(seed.address, at: now) } else { due.append(seed.address) }
         }
-        if isResolved || joining.gaveUpLookUp(at: now) {
+        if isResolved || joining.lookUpTimedOut(at: now) {
             for address in due {
                 joining.asked(address)
                 antiEntropy.exchange(for: .seed(address), to: address, expecting: nil, at: now, as: &local)
@@ -91,7 +91,7 @@ extension Membership {
             let asked = try StateMessage(decoding: bytes)
             let before = local.table[asked.sender]?.member
             merge(asked, at: now)
-            let state = local.wholeState(to: before, at: now)
+            let state = local.fullState(to: before, at: now)
             local.outbox.effects.append(.answerExchange(token: token, state))
         } catch {
             malformedState(error)
@@ -110,43 +110,43 @@ extension Membership {
         guard local.stage == .running else { return }
         if state.sender == local.id {
             // A seed's name that means this node itself, or a copy of it.
-            if let own = state.entries.first(where: { $0.alive.id == local.id })?.alive { heard(own, at: now) }
+            if let own = state.entries.first(where: { $0.alive.id == local.id })?.alive { receive(own, at: now) }
             return
         }
         // A newcomer has nothing to tell the others about themselves.
-        let passesOn = local.table.up.count > 1
+        let rebroadcasts = local.table.up.count > 1
         var challenges = 0
         for entry in state.entries {
             let id = entry.alive.id
             switch entry.state {
             case .alive, .suspect:
-                mergeUp(entry, from: state.sender, passesOn: passesOn, challenges: &challenges, at: now)
+                mergeUp(entry, from: state.sender, rebroadcasts: rebroadcasts, challenges: &challenges, at: now)
             case .dead, .left: mergeDown(entry, from: state.sender, challenges: &challenges, at: now)
             }
             guard id != local.id else { continue }
             if let age = entry.loadAgeDuration {
-                local.learn(entry.load, of: id, bootID: entry.alive.bootID, age: age, passingOn: false, at: now)
+                local.learn(entry.load, of: id, bootID: entry.alive.bootID, age: age, rebroadcast: false, at: now)
             }
-            if id == state.sender { local.learn(entry.holdings, of: id, bootID: entry.alive.bootID) }
+            if id == state.sender { local.learn(entry.cacheSummary, of: id, bootID: entry.alive.bootID) }
         }
     }
 
     private mutating func mergeUp(
-        _ entry: StateMessage.Entry, from sender: PeerID, passesOn: Bool, challenges: inout Int,
+        _ entry: StateMessage.Entry, from sender: PeerID, rebroadcasts: Bool, challenges: inout Int,
         at now: MonotonicInstant
     ) {
         let alive = entry.alive
-        if alive.id == local.id, entry.state == .suspect, alive.bootID == local.bootID, !local.isOfTwin(alive) {
+        if alive.id == local.id, entry.state == .suspect, alive.bootID == local.bootID, !local.isFromClone(alive) {
             // Streams bring it to a node whose datagrams are blocked.
-            return heard(entry.claim(.suspect, by: sender), at: now)
+            return receive(entry.claim(.suspect, by: sender), at: now)
         }
-        heard(alive, passingOn: passesOn, at: now)
+        receive(alive, rebroadcast: rebroadcasts, at: now)
         if let known = local.table[alive.id]?.member, known.state == .dead, known.bootID == alive.bootID,
             alive.incarnation <= known.incarnation, challenges < Self.challengesMax
         {
             // Dead here, alive there.
             challenges += 1
-            local.askTheDead(known, at: alive.metadata.address)
+            local.pingDeadMember(known, at: alive.metadata.address)
         }
     }
 
@@ -155,14 +155,14 @@ extension Membership {
     ) {
         let alive = entry.alive
         if alive.id == local.id, alive.bootID > local.bootID {
-            return heardOfTwin(bootID: alive.bootID, at: alive.metadata.address, now)
+            return handleClone(bootID: alive.bootID, at: alive.metadata.address, now)
         }
         if alive.id != local.id, local.table.bootID(of: alive.id).map({ $0 < alive.bootID }) ?? true {
             return remember(entry, at: now)
         }
         let hasLeft = entry.state == .left
         let claim = entry.claim(hasLeft ? .left : .dead, by: hasLeft ? alive.id : sender)
-        guard !hasLeft, alive.id != local.id else { return heard(claim, at: now) }
+        guard !hasLeft, alive.id != local.id else { return receive(claim, at: now) }
         guard challenges < Self.challengesMax else { return }
         challenges += 1
         challenge(claim, at: now)
@@ -172,7 +172,7 @@ extension Membership {
     private mutating func remember(_ entry: StateMessage.Entry, at now: MonotonicInstant) {
         let age = Duration.seconds(Int64(entry.downAge))
         let known = local.table[entry.alive.id]
-        guard known != nil || (age < local.configuration.tombstoneLifetime && !local.table.isFull) else { return }
+        guard known != nil || (age < local.configuration.tombstoneTTL && !local.table.isFull) else { return }
         var member = Member(
             id: entry.alive.id, bootID: entry.alive.bootID, incarnation: entry.alive.incarnation, state: entry.state,
             metadata: entry.alive.metadata, load: LoadRecord())
@@ -186,40 +186,40 @@ extension Membership {
 
     /// Compares one bucket with this node's own: asks for what is newer there, tells what is newer here.
     mutating func bucketReceived(
-        _ index: UInt16, of count: UInt16, _ standings: [MemberStatus], from origin: Origin, at now: MonotonicInstant
+        _ index: UInt16, of count: UInt16, _ statuses: [MemberStatus], from origin: Origin, at now: MonotonicInstant
     ) {
         guard local.stage == .running, local.table.knows(origin), count & (count - 1) == 0 else { return }
         var wanted: [PeerID] = []
-        var news: [GossipRecord] = []
+        var updates: [GossipRecord] = []
         var listed: Set<PeerID> = []
         var isByStream = false
-        for standing in standings where Buckets.index(of: standing.id, count: Int(count)) == Int(index) {
-            listed.insert(standing.id)
-            guard standing.id != local.id else {
-                hearOfSelf(standing, from: origin, at: now)
+        for status in statuses where Buckets.index(of: status.id, count: Int(count)) == Int(index) {
+            listed.insert(status.id)
+            guard status.id != local.id else {
+                handleOwnStatus(status, from: origin, at: now)
                 continue
             }
-            guard let known = local.table[standing.id]?.member else {
-                wanted.append(standing.id)
+            guard let known = local.table[status.id]?.member else {
+                wanted.append(status.id)
                 continue
             }
-            switch standing.difference(from: known) {
+            switch status.difference(from: known) {
             case .same: break
-            case .newer: wanted.append(standing.id)
-            case .older: news.append(GossipRecord(telling: known, by: local.id))
+            case .newer: wanted.append(status.id)
+            case .older: updates.append(GossipRecord(describing: known, by: local.id))
             case .otherBoot: isByStream = true
-            case .deadHere: local.askTheDead(known, at: known.address)
+            case .deadHere: local.pingDeadMember(known, at: known.address)
             case .deadThere: challenge(MemberClaim(.dead, known, by: local.id), at: now)
-            case .leftThere: heard(MemberClaim(.left, known, by: known.id), at: now)
+            case .leftThere: receive(MemberClaim(.left, known, by: known.id), at: now)
             }
         }
-        for mine in local.table.standings(inBucket: Int(index), of: Int(count)) where !listed.contains(mine.id) {
+        for mine in local.table.statuses(inBucket: Int(index), of: Int(count)) where !listed.contains(mine.id) {
             if let member = local.table[mine.id]?.member, member.state != .dead {
-                news.append(GossipRecord(telling: member, by: local.id))
+                updates.append(GossipRecord(describing: member, by: local.id))
             }
         }
-        if !wanted.isEmpty { news.append(.want(Array(wanted.prefix(AntiEntropy.wantedMax)))) }
-        local.outbox.sendPacked(news, to: local.table.answerAddress(origin), at: now)
-        if isByStream, !antiEntropy.isRepairing { antiEntropy.wholeRepair(with: origin, at: now, as: &local) }
+        if !wanted.isEmpty { updates.append(.want(Array(wanted.prefix(AntiEntropy.wantedMax)))) }
+        local.outbox.sendPacked(updates, to: local.table.replyAddress(origin), at: now)
+        if isByStream, !antiEntropy.isRepairing { antiEntropy.fullRepair(with: origin, at: now, as: &local) }
     }
 }

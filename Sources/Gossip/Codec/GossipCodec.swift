@@ -17,9 +17,9 @@ package enum GossipCodec {
     static let recordsMax = 128
     /// Records that make this node send something each; the rest of the kind is ignored (SWIM has no such bound, a
     /// reflected or hostile datagram would be amplified).
-    static let questionsMax = 8
+    static let requestsMax = 8
     /// The same from an address that its sender does not advertise: each answer is a datagram with a header and a seal.
-    static let questionsFromElsewhereMax = 1
+    static let unverifiedRequestsMax = 1
     /// Ages are sent in hundredths of a second; 655 s and more look alike.
     private static let ageUnitNanoseconds: Int64 = 10_000_000
 
@@ -52,19 +52,19 @@ package enum GossipCodec {
     }
 
     private enum RecordType: UInt8 {
-        case ping = 1, ack, indirectProbe, vouch, nack, alive, suspect, dead, left, load, user, holdings, direct,
+        case ping = 1, ack, indirectProbe, vouch, nack, alive, suspect, dead, left, load, user, cacheSummary, direct,
             accuse,
-            confirm, clear, refute, buckets, bucket, want, unhurriedUser, echo
+            confirm, clear, refute, buckets, bucket, want, batchedUser, echo
     }
 
     private static func encodeBody(_ record: GossipRecord, into writer: inout ByteWriter) -> RecordType {
         switch record {
-        case .ping(let pulse):
-            pulse.encode(into: &writer)
+        case .ping(let payload):
+            payload.encode(into: &writer)
             return .ping
-        case .ack(let incarnation, let pulse, let seenAt):
+        case .ack(let incarnation, let payload, let seenAt):
             writer.append(incarnation)
-            pulse.encode(into: &writer)
+            payload.encode(into: &writer)
             if let seenAt { writer.append(seenAt) }
             return .ack
         case .echo(let number, let incarnation, let seenAt):
@@ -102,10 +102,10 @@ package enum GossipCodec {
         case .buckets(let hashes):
             for hash in hashes { writer.append(hash) }
             return .buckets
-        case .bucket(let index, let count, let standings):
+        case .bucket(let index, let count, let statuses):
             writer.append(index)
             writer.append(count)
-            for standing in standings { encode(standing, into: &writer) }
+            for status in statuses { encode(status, into: &writer) }
             return .bucket
         case .want(let ids):
             ids.forEach { writer.append($0.rawValue) }
@@ -118,10 +118,10 @@ package enum GossipCodec {
             return .load
         case .user(let user):
             encode(user, into: &writer)
-            return user.isUrgent ? .user : .unhurriedUser
-        case .holdings(let holdings):
-            holdings.encode(into: &writer)
-            return .holdings
+            return user.isUrgent ? .user : .batchedUser
+        case .cacheSummary(let cacheSummary):
+            cacheSummary.encode(into: &writer)
+            return .cacheSummary
         case .direct(let bytes):
             writer.append(contentsOf: bytes)
             return .direct
@@ -156,15 +156,15 @@ package enum GossipCodec {
             let index: UInt16 = try reader.read()
             let count: UInt16 = try reader.read()
             guard index < count, count <= Buckets.countMax else { throw .outOfRange(field: "bucket") }
-            var standings: [MemberStatus] = []
+            var statuses: [MemberStatus] = []
             while reader.remaining > 0 {
                 let id = PeerID(rawValue: try reader.read())
                 let bootID: UInt64 = try reader.read()
                 let incarnation: UInt32 = try reader.read()
                 guard let state = Member.State(rawValue: try reader.read()) else { throw .invalid(field: "state") }
-                standings.append(MemberStatus(id: id, bootID: bootID, incarnation: incarnation, state: state))
+                statuses.append(MemberStatus(id: id, bootID: bootID, incarnation: incarnation, state: state))
             }
-            return .bucket(index: index, of: count, standings)
+            return .bucket(index: index, of: count, statuses)
         case .want:
             var ids: [PeerID] = []
             while reader.remaining > 0 { ids.append(PeerID(rawValue: try reader.read())) }
@@ -178,7 +178,7 @@ package enum GossipCodec {
             let age: UInt16 = try reader.read()
             return .load(
                 id, bootID: bootID, try LoadRecord(from: &reader), age: .nanoseconds(Int64(age) * ageUnitNanoseconds))
-        case .user, .unhurriedUser:
+        case .user, .batchedUser:
             let origin = PeerID(rawValue: try reader.read())
             let bootID: UInt64 = try reader.read()
             let sequence: UInt32 = try reader.read()
@@ -189,7 +189,7 @@ package enum GossipCodec {
             return .user(
                 UserRecord(
                     origin: origin, bootID: bootID, sequence: sequence, bytes: bytes, isUrgent: type == .user))
-        case .holdings: return .holdings(try CacheSummary(from: &reader))
+        case .cacheSummary: return .cacheSummary(try CacheSummary(from: &reader))
         case .direct:
             guard reader.remaining > 0, reader.remaining <= Membership.directRecordBytesMax else {
                 throw .outOfRange(field: "direct record")
@@ -209,8 +209,8 @@ package enum GossipCodec {
 
     private static func decodeAck(from reader: inout ByteReader) throws(CodecError) -> GossipRecord {
         let incarnation: UInt32 = try reader.read()
-        let pulse = try ProbePayload(from: &reader)
-        return .ack(incarnation: incarnation, pulse, seenAt: try decodeSeenAt(from: &reader))
+        let payload = try ProbePayload(from: &reader)
+        return .ack(incarnation: incarnation, payload, seenAt: try decodeSeenAt(from: &reader))
     }
 
     private static func decodeSeenAt(from reader: inout ByteReader) throws(CodecError) -> PeerAddress? {
@@ -233,9 +233,9 @@ package enum GossipCodec {
         writer.append(incarnation)
     }
 
-    private static func encode(_ standing: MemberStatus, into writer: inout ByteWriter) {
-        encode(standing.id, standing.bootID, standing.incarnation, into: &writer)
-        writer.append(standing.state.rawValue)
+    private static func encode(_ status: MemberStatus, into writer: inout ByteWriter) {
+        encode(status.id, status.bootID, status.incarnation, into: &writer)
+        writer.append(status.state.rawValue)
     }
 
     private static func encode(_ user: UserRecord, into writer: inout ByteWriter) {

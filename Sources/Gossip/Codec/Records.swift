@@ -163,7 +163,7 @@ extension MemberStatus {
 /// One record of a datagram.
 package enum GossipRecord: Hashable, Sendable {
     /// Whether it makes the receiver send something of its own.
-    var isQuestion: Bool {
+    var needsReply: Bool {
         switch self {
         case .ping, .indirectProbe, .accuse, .buckets, .want: true
         default: false
@@ -210,7 +210,7 @@ package enum GossipRecord: Hashable, Sendable {
     case load(PeerID, bootID: UInt64, LoadRecord, age: Duration)
     case user(UserRecord)
     /// The sender's own.
-    case holdings(CacheSummary)
+    case cacheSummary(CacheSummary)
     /// Hashes over shares of the sender's table: a look for the difference of two tables.
     case buckets([UInt32])
     /// All that the sender knows in one of `of` buckets.
@@ -223,10 +223,10 @@ package enum GossipRecord: Hashable, Sendable {
 
 extension GossipRecord {
     /// What brings another table to what this one says of a member.
-    init(telling member: Member, by teller: PeerID) {
+    init(describing member: Member, by sender: PeerID) {
         switch member.state {
         case .alive, .suspect: self = .alive(AliveRecord(member))
-        case .dead: self = .claim(MemberClaim(.dead, member, by: teller))
+        case .dead: self = .claim(MemberClaim(.dead, member, by: sender))
         case .left: self = .claim(MemberClaim(.left, member, by: member.id))
         }
     }

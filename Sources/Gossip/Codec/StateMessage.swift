@@ -15,7 +15,7 @@ package struct StateMessage: Hashable, Sendable {
         var load: LoadRecord
         /// Hundredths of a second, 65,535 for unknown.
         var loadAge: UInt16
-        var holdings: CacheSummary
+        var cacheSummary: CacheSummary
         /// Seconds since the sender heard that it died or left; 0 for who is up.
         ///
         /// All forget a tombstone at about the same time: one that began anew with each hearer would never end.
@@ -46,7 +46,7 @@ package struct StateMessage: Hashable, Sendable {
             entry.alive.encode(into: &body)
             entry.load.encode(into: &body)
             body.append(entry.loadAge)
-            entry.holdings.encode(into: &body)
+            entry.cacheSummary.encode(into: &body)
             if entry.isDown { body.append(entry.downAge) }
             guard total + body.bytes.count + 64 <= Self.bytesMax else { break }
             total += body.bytes.count
@@ -74,7 +74,7 @@ package struct StateMessage: Hashable, Sendable {
             let load = try LoadRecord(from: &reader)
             let age: UInt16 = try reader.read()
             var entry = Entry(
-                state: state, alive: alive, load: load, loadAge: age, holdings: try CacheSummary(from: &reader))
+                state: state, alive: alive, load: load, loadAge: age, cacheSummary: try CacheSummary(from: &reader))
             if entry.isDown { entry.downAge = try reader.read() }
             entries.append(entry)
         }
@@ -88,7 +88,7 @@ extension StateMessage.Entry {
         let hundredths = member.loadAge(at: now).map { min($0.nanoseconds / 10_000_000, Int64(Self.ageUnknown) - 1) }
         self.init(
             state: member.state, alive: AliveRecord(member), load: member.load,
-            loadAge: hundredths.map { UInt16(clamping: $0) } ?? Self.ageUnknown, holdings: member.holdings)
+            loadAge: hundredths.map { UInt16(clamping: $0) } ?? Self.ageUnknown, cacheSummary: member.cacheSummary)
         downAge = downSince.map { UInt32(clamping: (now - $0).nanoseconds / 1_000_000_000) } ?? 0
     }
 

@@ -34,7 +34,7 @@ struct BroadcastQueue: Sendable {
     private var exempts = 0
     private var exemptsAhead = 0
     /// The token bucket refused something since the last `rewind`.
-    private(set) var wasHeldBack = false
+    private(set) var wasThrottled = false
 
     var isEmpty: Bool { items.isEmpty }
     var count: Int { items.count }
@@ -85,7 +85,7 @@ struct BroadcastQueue: Sendable {
         cursor = (0, 0)
         pushesAhead = pushes
         exemptsAhead = exempts
-        wasHeldBack = false
+        wasThrottled = false
     }
 
     /// The next record that fits `room` and was not yet sent in this round; none beyond `credit`.
@@ -97,7 +97,7 @@ struct BroadcastQueue: Sendable {
     )
         -> [UInt8]?
     {
-        while cursor.level < levels.count, !pushesOnly || pushesAhead > 0, !wasHeldBack || exemptsAhead > 0 {
+        while cursor.level < levels.count, !pushesOnly || pushesAhead > 0, !wasThrottled || exemptsAhead > 0 {
             guard cursor.offset < levels[cursor.level].count else {
                 cursor = (cursor.level + 1, 0)
                 continue
@@ -112,14 +112,14 @@ struct BroadcastQueue: Sendable {
                 pass(item)
                 continue
             }
-            if wasHeldBack, !item.isExempt {
+            if wasThrottled, !item.isExempt {
                 pass(item)
                 continue
             }
             // A longer record waits for its class to save up; what follows it waits with it, in order.
             guard item.bytes.count <= credit else { return nil }
             guard item.isExempt || tokens.take(item.bytes.count) else {
-                wasHeldBack = true
+                wasThrottled = true
                 pass(item)
                 continue
             }

@@ -9,7 +9,7 @@ struct Dissemination: Sendable {
     /// Newer news under the same key takes the place of the older.
     enum Key: Hashable, Sendable {
         /// Alive, dead or left: the last word on a member.
-        case standing(PeerID)
+        case status(PeerID)
         case suspect(PeerID)
         case load(PeerID)
         case user(PeerID, UInt32)
@@ -19,8 +19,8 @@ struct Dissemination: Sendable {
     static let pushFanOut = 2
     static let pushRounds = 4
     /// The layer above finds the one member in 50 that 4 copies leave out, and fetches what it lacks.
-    static let unhurriedPushRounds = 2
-    static let unhurriedRides = 0
+    static let batchedPushRounds = 2
+    static let batchedPiggybacks = 0
     static let pushDelay: Duration = .milliseconds(15)
     static let pushInterval: Duration = .milliseconds(40)
     /// Records that are not urgent wait this long for company.
@@ -63,9 +63,9 @@ struct Dissemination: Sendable {
     mutating func enqueue(
         _ bytes: [UInt8], as key: Key, pushing: Bool = true, isExempt: Bool = false, isHurried: Bool = true
     ) -> Int {
-        let pushes = pushing ? Self.pushFanOut * (isHurried ? Self.pushRounds : Self.unhurriedPushRounds) : 0
+        let pushes = pushing ? Self.pushFanOut * (isHurried ? Self.pushRounds : Self.batchedPushRounds) : 0
         switch key {
-        case .standing(let subject):
+        case .status(let subject):
             queues[0].remove(.suspect(subject))
             queues[0].put(bytes, as: key, pushes: pushes, isExempt: isExempt)
         case .suspect: queues[0].put(bytes, as: key, pushes: pushes, isExempt: true)
@@ -73,14 +73,14 @@ struct Dissemination: Sendable {
         case .user:
             queues[2].put(
                 bytes, as: key, pushes: pushes, isExempt: false,
-                limit: isHurried ? .max : pushes + Self.unhurriedRides)
+                limit: isHurried ? .max : pushes + Self.batchedPiggybacks)
             return queues[2].trim(to: Self.userItemsMax)
         }
         return 0
     }
 
     /// Times that one item is sent in a cluster with `members` up: the pushes, then 3 + ½ log2 n rides.
-    static func transmissionLimit(members: Int) -> Int {
+    static func retransmitLimit(members: Int) -> Int {
         pushFanOut * pushRounds + 3 + (Int.bitWidth - members.leadingZeroBitCount) / 2
     }
 
@@ -90,7 +90,7 @@ struct Dissemination: Sendable {
     ) -> [[[UInt8]]] {
         guard pushesOnly ? wantsPush : queues.contains(where: { !$0.isEmpty }) else { return [] }
         if let now { tokens.refill(at: now) }
-        let limit = Self.transmissionLimit(members: members)
+        let limit = Self.retransmitLimit(members: members)
         for index in queues.indices { queues[index].beginRound() }
         var result: [[[UInt8]]] = []
         for _ in 0..<datagrams {
@@ -125,7 +125,7 @@ struct Dissemination: Sendable {
                     deficits[index] = max(0, deficits[index] - bytes.count)
                     sentBytes[index] += UInt64(bytes.count)
                 }
-                if queues[index].wasHeldBack { heldBack += 1 }
+                if queues[index].wasThrottled { heldBack += 1 }
             }
         }
         return records
@@ -163,7 +163,7 @@ struct GossipBudget: Hashable, Sendable {
 }
 
 /// Which of an origin's last user records have been seen: each is delivered and passed on once.
-struct UserWindow: Hashable, Sendable {
+struct DeduplicationWindow: Hashable, Sendable {
     private var highest: UInt32 = 0
     /// Bit i of word w: `highest` − (64 w + i) has been seen.
     private var seen: [UInt64] = []

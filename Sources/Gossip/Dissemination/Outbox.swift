@@ -23,10 +23,10 @@ struct Outbox: Sendable {
     /// All counters, those of the news that ride and are pushed included.
     var report: GossipCounters {
         var report = counters
-        let news = dissemination.sentBytes
-        report.sentBytes.membership += news[0]
-        report.sentBytes.load = news[1]
-        report.sentBytes.user = news[2]
+        let updates = dissemination.sentBytes
+        report.sentBytes.membership += updates[0]
+        report.sentBytes.load = updates[1]
+        report.sentBytes.user = updates[2]
         report.dropped.heldBack = dissemination.heldBack
         return report
     }
@@ -44,14 +44,14 @@ struct Outbox: Sendable {
     ///
     /// The token bucket is filled up first if `now` is given.
     mutating func send(
-        _ records: [GossipRecord], to address: PeerAddress, ridingAmong membersUp: Int, at now: MonotonicInstant? = nil
+        _ records: [GossipRecord], to address: PeerAddress, piggybackingFor membersUp: Int, at now: MonotonicInstant? = nil
     ) {
         var framed = records.map { GossipCodec.encode($0) }
         count(framed, as: .probing)
         let used = framed.reduce(0) { $0 + $1.count }
-        let news = dissemination.take(
+        let updates = dissemination.take(
             datagrams: 1, budget: datagramBytesMax - used, members: membersUp, pushesOnly: false, at: now)
-        framed += news.first ?? []
+        framed += updates.first ?? []
         sendFramed(framed, to: address)
     }
 

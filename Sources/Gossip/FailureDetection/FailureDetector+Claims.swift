@@ -22,7 +22,7 @@ extension FailureDetector {
             guard member.incarnation <= accusation.incarnation else { return }
             local.outbox.send([.confirm(accusation)], to: origin.source)
         } else if member.incarnation > accusation.incarnation
-            || entry.heardAt.map({ now - $0 < local.configuration.period * ProbeTiming.heardLately }) == true
+            || entry.lastContact.map({ now - $0 < local.configuration.period * ProbeTiming.recentContact }) == true
         {
             local.outbox.send(
                 [.clear(subject: member.id, bootID: member.bootID, incarnation: member.incarnation)],
@@ -50,7 +50,7 @@ extension FailureDetector {
     // MARK: Signs of life
 
     /// The accused showed itself to this node, or to somebody who says so.
-    mutating func showedLife(
+    mutating func handleAlive(
         _ id: PeerID, bootID: UInt64, incarnation: UInt32, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         guard let suspicion = local.table.suspicions[id], suspicion.bootID == bootID, let entry = local.table[id]
@@ -64,7 +64,7 @@ extension FailureDetector {
         }
         // It lives, but its refutation is still to come: at least another period, also for one that was stopped.
         var longer = suspicion
-        longer.lookEndsAt = nil
+        longer.finalProbeEndsAt = nil
         let due = suspicion.deadline(local.configuration, membersUp: local.table.up.count)
         let wanted = now + local.configuration.period
         if due < wanted { longer.extend(by: wanted - due) }
@@ -79,12 +79,12 @@ extension FailureDetector {
         guard incarnation >> 16 == before.incarnation >> 16 else { return }
         var alive = AliveRecord(before)
         alive.incarnation = incarnation
-        heard(alive, at: now, as: &local)
+        receive(alive, at: now, as: &local)
     }
 
     /// Takes another member's own word.
-    mutating func heard(
-        _ alive: AliveRecord, passingOn passesOn: Bool = true, at now: MonotonicInstant, as local: inout LocalNode
+    mutating func receive(
+        _ alive: AliveRecord, rebroadcast rebroadcasts: Bool = true, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         precondition(alive.id != local.id, "\(alive.id) hears of itself as of another")
         switch local.table.admit(alive, at: now) {
@@ -93,14 +93,14 @@ extension FailureDetector {
             local.outbox.counters.dropped.members += 1
             local.outbox.effects.append(.notice(.tableFull(members: local.table.count)))
         case .joined(let member):
-            if passesOn { local.outbox.gossip(.alive(alive), as: .standing(alive.id), at: now) }
+            if rebroadcasts { local.outbox.gossip(.alive(alive), as: .status(alive.id), at: now) }
             local.report(.joined, member, at: now)
         case .renewed(let before, let member):
             // A probe that began before this sign of life must not accuse the new incarnation.
             prober.forget(alive.id)
-            if passesOn {
+            if rebroadcasts {
                 let isKnown = alive.bootID == before.bootID && alive.metadata == before.metadata
-                local.outbox.gossip(isKnown ? alive.refutation : .alive(alive), as: .standing(alive.id), at: now)
+                local.outbox.gossip(isKnown ? alive.refutation : .alive(alive), as: .status(alive.id), at: now)
             }
             guard alive.bootID == before.bootID else { return local.report(.restarted, member, at: now) }
             if before.metadata != alive.metadata { local.report(.updated, member, at: now) }
@@ -118,22 +118,22 @@ extension FailureDetector {
     // MARK: Claims
 
     /// Takes somebody's word that another member is suspect, dead or gone.
-    mutating func heard(_ claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func receive(_ claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode) {
         precondition(claim.subject != local.id, "\(claim.subject) hears of itself as of another")
         guard let entry = local.table[claim.subject], entry.member.bootID == claim.bootID else { return }
         switch claim.kind {
         case .left:
             guard entry.member.state != .left else { return }
-            takeDown(entry, by: claim, to: .left, at: now, as: &local)
+            markDown(entry, by: claim, to: .left, at: now, as: &local)
         case .dead:
             guard entry.member.isUp, claim.incarnation >= entry.member.incarnation else { return }
             let isDue = local.table.suspicions[claim.subject]?.expects(
-                claim, heardAt: entry.heardAt, local.configuration, at: now)
+                claim, lastContact: entry.lastContact, local.configuration, at: now)
             // The word of the accused's own kernel that the process is gone needs no suspicion before it.
             guard claim.evidence == .refused || isDue == true else {
                 return challenge(claim, isVerdict: true, at: now, as: &local)
             }
-            takeDown(entry, by: claim, to: .dead, at: now, as: &local)
+            markDown(entry, by: claim, to: .dead, at: now, as: &local)
         case .suspect:
             guard entry.member.isUp, claim.incarnation >= entry.member.incarnation else { return }
             suspect(entry, by: claim, at: now, as: &local)
@@ -161,8 +161,8 @@ extension FailureDetector {
         _ entry: MemberTable.Entry, by claim: MemberClaim, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         if var known = local.table.suspicions[claim.subject], known.incarnation >= claim.incarnation {
-            let isNews = !known.isPublic || !known.accusers.contains(claim.accuser) || known.evidence != claim.evidence
-            guard isNews else { return }
+            let hasChanged = !known.isPublic || !known.accusers.contains(claim.accuser) || known.evidence != claim.evidence
+            guard hasChanged else { return }
             let wasPublic = known.isPublic
             known.becomePublic(at: now)
             known.confirm(by: claim.accuser, evidence: claim.evidence)

@@ -6,7 +6,7 @@ internal import ClusterModel
 struct FailureDetector: Sendable {
     var prober = Prober()
     /// The earliest instant at which an accusation may need attention.
-    private(set) var judgeAt: MonotonicInstant?
+    private(set) var nextSuspicionDeadline: MonotonicInstant?
 
     /// Members that are asked at once to confirm an accusation.
     private static let confirmers = 5
@@ -17,11 +17,11 @@ struct FailureDetector: Sendable {
         local.table.setSuspicion(suspicion, of: id)
         guard let suspicion else { return }
         let due = suspicion.dueAt(local.configuration, membersUp: local.table.up.count)
-        judgeAt = judgeAt.map { min($0, due) } ?? due
+        nextSuspicionDeadline = nextSuspicionDeadline.map { min($0, due) } ?? due
     }
 
     /// This process stood still for so long: only what all know of a member counts, and it gets the time back.
-    mutating func wasStopped(for late: Duration, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func compensatePause(for late: Duration, at now: MonotonicInstant, as local: inout LocalNode) {
         // Answers may lie unread in the socket: nobody is accused for what happened meanwhile.
         prober.endAll()
         for id in local.table.accused {
@@ -29,9 +29,9 @@ struct FailureDetector: Sendable {
                 setSuspicion(nil, of: id, as: &local)
                 continue
             }
-            local.table.updateSuspicion(id) { $0.wasMissed(for: late, at: now) }
+            local.table.updateSuspicion(id) { $0.compensatePause(for: late, at: now) }
         }
-        judgeAt = local.table.accused.isEmpty ? nil : now
+        nextSuspicionDeadline = local.table.accused.isEmpty ? nil : now
     }
 
     // MARK: Probes
@@ -49,9 +49,9 @@ struct FailureDetector: Sendable {
     ) {
         local.outbox.counters.probesFailed += 1
         // Its kernel answered: the fault is not on this side.
-        if probe.nacks == 0, probe.evidence == .silence, !probe.relays.isEmpty { prober.health.probeFailedInSilence() }
+        if probe.nacks == 0, probe.evidence == .silence, !probe.relays.isEmpty { prober.health.probeFailedWithoutNack() }
         if probe.purpose == .final, local.table.suspicions[probe.subject]?.isOwn == true {
-            return finalLookFailed(probe, entry, at: now, as: &local)
+            return finalProbeFailed(probe, entry, at: now, as: &local)
         }
         let accusation = Accusation(entry.member, evidence: probe.evidence)
         for requester in probe.requesters {
@@ -61,17 +61,17 @@ struct FailureDetector: Sendable {
         if let verdict = probe.verdict, verdict.incarnation >= entry.member.incarnation,
             max(probe.evidence, local.table.suspicions[probe.subject]?.evidence ?? .silence) != .accepted
         {
-            return takeDown(entry, by: verdict, to: .dead, at: now, as: &local)
+            return markDown(entry, by: verdict, to: .dead, at: now, as: &local)
         }
         // A confirmer leaves the accusing to who asked it.
         if probe.purpose != .confirmation { accuse(entry, evidence: probe.evidence, at: now, as: &local) }
     }
 
     /// Any datagram of a member is a sign of life, and says where the member can be reached.
-    mutating func heardFrom(_ origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
+    mutating func recordContact(_ origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         guard let entry = local.table[origin.id], entry.member.bootID == origin.bootID else { return }
         local.table.update(origin.id) {
-            $0.heardAt = now
+            $0.lastContact = now
             $0.streamOnly = 0
             if $0.member.metadata.isReached(at: origin.source), $0.address != origin.source {
                 $0.addressIndex =
@@ -111,7 +111,7 @@ struct FailureDetector: Sendable {
         as local: inout LocalNode
     ) {
         guard prober.answered(number, by: id, bootID: bootID, incarnation: incarnation, as: &local) else { return }
-        showedLife(id, bootID: bootID, incarnation: incarnation, at: now, as: &local)
+        handleAlive(id, bootID: bootID, incarnation: incarnation, at: now, as: &local)
     }
 
     /// Takes the evidence of a connection; returns the member whose table entry is wrong, to exchange states with.
@@ -145,7 +145,7 @@ struct FailureDetector: Sendable {
                 // Whoever was to give the verdict did not, or was not heard: take it over.
                 let due = known.startedAt + configuration.period * (configuration.suspicionPeriodsMin * known.damping)
                 suspicion.isOwn = known.evidence != .accepted && now >= due
-                suspicion.lookEndsAt = nil
+                suspicion.finalProbeEndsAt = nil
             }
             guard suspicion.isOwn else { return setSuspicion(suspicion, of: id, as: &local) }
         } else {
@@ -164,7 +164,7 @@ struct FailureDetector: Sendable {
     private func ask(
         _ suspicion: inout Suspicion, about member: Member, at now: MonotonicInstant, as local: inout LocalNode
     ) {
-        suspicion.askAt = now + local.configuration.period * ProbeTiming.askAgain
+        suspicion.nextConfirmationAt = now + local.configuration.period * ProbeTiming.confirmationRetry
         let up = local.table.up
         let accusation = Accusation(member, evidence: suspicion.evidence)
         let start = Int(SplitMix64.mix(member.id.rawValue ^ UInt64(member.incarnation)) >> 33)
@@ -181,11 +181,11 @@ struct FailureDetector: Sendable {
     /// Tells all, or gives the verdict, when what was added to an accusation suffices.
     mutating func confirmed(_ id: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
         guard let suspicion = local.table.suspicions[id], suspicion.isOwn, let entry = local.table[id] else { return }
-        if suspicion.isReadyForAll { publish(suspicion, of: entry, at: now, as: &local) }
+        if suspicion.isReadyToPublish { publish(suspicion, of: entry, at: now, as: &local) }
         if suspicion.evidence == .refused,
             suspicion.deadline(local.configuration, membersUp: local.table.up.count) <= now
         {
-            condemn(id, at: now, as: &local)
+            declareDead(id, at: now, as: &local)
         }
     }
 
@@ -219,8 +219,8 @@ struct FailureDetector: Sendable {
     // MARK: The verdict
 
     /// Looks after the accusations whose time has come: asks again, looks again, or gives the verdict.
-    mutating func judge(at now: MonotonicInstant, as local: inout LocalNode) {
-        guard local.stage == .running, let due = judgeAt, due <= now else { return }
+    mutating func processSuspicions(at now: MonotonicInstant, as local: inout LocalNode) {
+        guard local.stage == .running, let due = nextSuspicionDeadline, due <= now else { return }
         let configuration = local.configuration
         for id in local.table.accused {
             guard var suspicion = local.table.suspicions[id],
@@ -228,17 +228,17 @@ struct FailureDetector: Sendable {
             else { continue }
             guard suspicion.isOwn else {
                 // The verdict was not heard here: have a look with one's own eyes.
-                suspicion.askAt = now + configuration.period * ProbeTiming.bystander
+                suspicion.nextConfirmationAt = now + configuration.period * ProbeTiming.bystander
                 setSuspicion(suspicion, of: id, as: &local)
                 prober.start(of: id, for: .challenge, at: now, as: &local)
                 continue
             }
             let deadline = suspicion.deadline(configuration, membersUp: local.table.up.count)
             // A look that began late, because a confirmation did, is waited for all the same.
-            if let end = suspicion.lookEnds(forVerdictAt: deadline), end <= now {
-                condemn(id, at: now, as: &local)
+            if let end = suspicion.finalProbeEnd(forVerdictAt: deadline), end <= now {
+                declareDead(id, at: now, as: &local)
             } else {
-                suspicion.lookEndsAt = now + configuration.period * ProbeTiming.lastLook
+                suspicion.finalProbeEndsAt = now + configuration.period * ProbeTiming.finalProbe
                 // The confirmers look once more too.
                 ask(&suspicion, about: entry.member, at: now, as: &local)
                 setSuspicion(suspicion, of: id, as: &local)
@@ -246,27 +246,27 @@ struct FailureDetector: Sendable {
             }
         }
         let (accused, membersUp) = (local.table.accused, local.table.up.count)
-        judgeAt = accused.compactMap { local.table.suspicions[$0]?.dueAt(configuration, membersUp: membersUp) }.min()
+        nextSuspicionDeadline = accused.compactMap { local.table.suspicions[$0]?.dueAt(configuration, membersUp: membersUp) }.min()
     }
 
-    private mutating func finalLookFailed(
+    private mutating func finalProbeFailed(
         _ probe: Probe, _ entry: MemberTable.Entry, at now: MonotonicInstant, as local: inout LocalNode
     ) {
         guard var suspicion = local.table.suspicions[probe.subject] else { return }
         let before = suspicion.evidence
         suspicion.evidence = probe.evidence
         if probe.evidence == .accepted {
-            suspicion.askAt = now + local.configuration.period * ProbeTiming.stalledLook
+            suspicion.nextConfirmationAt = now + local.configuration.period * ProbeTiming.stalledProbe
         } else if before == .accepted, probe.evidence == .silence {
             // The kernel too has gone silent, or its answer was lost: the wait begins now, and others are asked at once.
-            suspicion.beginAgain(by: local.id, at: now)
+            suspicion.restart(by: local.id, at: now)
             ask(&suspicion, about: entry.member, at: now, as: &local)
         }
         setSuspicion(suspicion, of: probe.subject, as: &local)
         if before != suspicion.evidence { confirmed(probe.subject, at: now, as: &local) }
     }
 
-    private mutating func condemn(_ id: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
+    private mutating func declareDead(_ id: PeerID, at now: MonotonicInstant, as local: inout LocalNode) {
         guard let entry = local.table[id], let suspicion = local.table.suspicions[id] else { return }
         let deadline = suspicion.deadline(local.configuration, membersUp: local.table.up.count)
         precondition(
@@ -274,17 +274,17 @@ struct FailureDetector: Sendable {
             "\(id) is condemned \(deadline - now) early, after \(suspicion.accusers.count) accusers")
         var claim = MemberClaim(.dead, entry.member, by: local.id)
         claim.evidence = suspicion.evidence
-        takeDown(entry, by: claim, to: .dead, at: now, as: &local)
+        markDown(entry, by: claim, to: .dead, at: now, as: &local)
     }
 
     /// Takes a member for dead or gone, and tells all.
-    mutating func takeDown(
+    mutating func markDown(
         _ before: MemberTable.Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant,
         as local: inout LocalNode
     ) {
-        let member = local.table.takeDown(before, by: claim, to: state, at: now)
+        let member = local.table.markDown(before, by: claim, to: state, at: now)
         prober.forget(claim.subject)
-        local.outbox.gossip(.claim(claim), as: .standing(claim.subject), at: now)
+        local.outbox.gossip(.claim(claim), as: .status(claim.subject), at: now)
         if state == .dead { local.outbox.counters.deaths += 1 }
         local.report(state == .left ? .left : .died, member, at: now)
     }

@@ -59,18 +59,18 @@ enum ProbeTiming {
     static let relaysFirst = 1
     static let relaysSecond = 3
     /// A relay says nack after this long.
-    static let relayPatience = 0.15
+    static let relayTimeout = 0.15
     /// A member that was heard this many periods ago needs no probe to clear it.
-    static let heardLately = 0.4
+    static let recentContact = 0.4
     /// While too few have spoken, more confirmers are asked this often, in periods.
-    static let askAgain = 0.7
+    static let confirmationRetry = 0.7
     /// The last look begins this long before a verdict, in periods.
-    static let lastLook = 0.5
+    static let finalProbe = 0.5
     /// All have known a suspect for about 1.3 periods when the verdict comes; one that comes sooner after its suspicion
     /// than this is looked into.
     static let verdictAfter = 1.0
     /// A stalled suspect is looked at again this often, in periods.
-    static let stalledLook = 3.0
+    static let stalledProbe = 3.0
     /// A bystander looks for itself when a verdict is this late, in periods.
     static let bystander = 1.5
 }
@@ -81,39 +81,39 @@ struct RelayedProbe: Hashable, Sendable {
     let number: UInt32
     let subject: PeerID
     /// Of the requester's probe.
-    let askedNumber: UInt32
+    let requestNumber: UInt32
     let requester: PeerAddress
     let deadline: MonotonicInstant
 }
 
 /// The probes that a node runs for others, in the order in which they were asked for.
 struct RelayedProbes: Hashable, Sendable {
-    private(set) var underWay: [RelayedProbe] = []
+    private(set) var active: [RelayedProbe] = []
 
     /// Probes under way at once: bounds what others can make this node send.
     static let countMax = 128
 
-    var isFull: Bool { underWay.count >= Self.countMax }
+    var isFull: Bool { active.count >= Self.countMax }
 
     mutating func begin(_ probe: RelayedProbe) {
-        precondition(!isFull, "\(underWay.count + 1) probes for others, at most \(Self.countMax) may be under way")
-        underWay.append(probe)
+        precondition(!isFull, "\(active.count + 1) probes for others, at most \(Self.countMax) may be under way")
+        active.append(probe)
     }
 
     /// Takes out the probe that an answer of `subject` belongs to; nil if there is none.
     mutating func answered(_ number: UInt32, by subject: PeerID) -> RelayedProbe? {
-        guard let index = underWay.firstIndex(where: { $0.number == number && $0.subject == subject }) else {
+        guard let index = active.firstIndex(where: { $0.number == number && $0.subject == subject }) else {
             return nil
         }
-        return underWay.remove(at: index)
+        return active.remove(at: index)
     }
 
     /// Takes out the probes that nobody answered in time.
     mutating func expired(at now: MonotonicInstant) -> [RelayedProbe] {
-        let late = underWay.filter { $0.deadline <= now }
-        if !late.isEmpty { underWay.removeAll { $0.deadline <= now } }
+        let late = active.filter { $0.deadline <= now }
+        if !late.isEmpty { active.removeAll { $0.deadline <= now } }
         return late
     }
 
-    mutating func endAll() { underWay.removeAll() }
+    mutating func endAll() { active.removeAll() }
 }

@@ -14,7 +14,7 @@ struct Prober: Sendable {
     private(set) var ownStreamOnly = 0
 
     /// Tries of dead members in the whole cluster, per period.
-    private static let deadTriesPerPeriod = 2
+    private static let deadPingsPerPeriod = 2
     /// Members that answered by stream only and are looked at again in the next period.
     private static let followUpsMax = 4
     /// Own probes in a row that only streams answered, after which this node takes its datagrams for blocked.
@@ -38,13 +38,13 @@ struct Prober: Sendable {
         }
         for id in followUps.prefix(Self.followUpsMax) { start(of: id, for: .scheduled, at: now, as: &local) }
         followUps.removeAll()
-        tryTheDead(as: &local)
+        pingRandomDeadMember(as: &local)
     }
 
     /// The dead are never given up: a healed partition is noticed by one answered ping.
-    private func tryTheDead(as local: inout LocalNode) {
+    private func pingRandomDeadMember(as local: inout LocalNode) {
         let dead = local.table.dead
-        guard !dead.isEmpty, Int(local.random.next() >> 33) % local.table.up.count < Self.deadTriesPerPeriod else {
+        guard !dead.isEmpty, Int(local.random.next() >> 33) % local.table.up.count < Self.deadPingsPerPeriod else {
             return
         }
         let id = dead[Int(local.random.next() >> 33) % dead.count]
@@ -128,7 +128,7 @@ struct Prober: Sendable {
         probe.stage = stage
         probe.isHurried = false
         let subject = probe.subject
-        let relays = local.pickUp(count, excluding: probe.relays + [subject])
+        let relays = local.randomLiveMembers(count, excluding: probe.relays + [subject])
         probe.relays += relays
         probes[index] = probe
         // Another of its addresses may work when the first does not.
@@ -136,7 +136,7 @@ struct Prober: Sendable {
         for relay in relays {
             guard let address = local.table[relay]?.address else { continue }
             local.outbox.send(
-                [.indirectProbe(number: probe.number, subject: subject)] + local.roomForAnswers, to: address)
+                [.indirectProbe(number: probe.number, subject: subject)] + local.padding, to: address)
         }
     }
 
@@ -154,7 +154,7 @@ struct Prober: Sendable {
             let due = probe.nextAt(period: period)
             soonest = soonest.map { min($0, due) } ?? due
         }
-        for probe in relayed.underWay { soonest = soonest.map { min($0, probe.deadline) } ?? probe.deadline }
+        for probe in relayed.active { soonest = soonest.map { min($0, probe.deadline) } ?? probe.deadline }
         return soonest
     }
 
@@ -269,9 +269,9 @@ struct Prober: Sendable {
         let own = local.nextNumber()
         relayed.begin(
             RelayedProbe(
-                number: own, subject: subject, askedNumber: number, requester: requester,
-                deadline: now + local.configuration.period * ProbeTiming.relayPatience))
-        local.outbox.send([.ping(local.pulse(own))], to: entry.address)
+                number: own, subject: subject, requestNumber: number, requester: requester,
+                deadline: now + local.configuration.period * ProbeTiming.relayTimeout))
+        local.outbox.send([.ping(local.payload(own))], to: entry.address)
     }
 
     /// Tells the requester if this answers a probe for another.
@@ -280,13 +280,13 @@ struct Prober: Sendable {
     ) {
         guard let done = relayed.answered(number, by: id) else { return }
         local.outbox.send(
-            [.vouch(number: done.askedNumber, bootID: bootID, incarnation: incarnation)], to: done.requester)
+            [.vouch(number: done.requestNumber, bootID: bootID, incarnation: incarnation)], to: done.requester)
     }
 
     /// Tells the requesters of the probes that nobody answered in time.
     mutating func expireRelayed(at now: MonotonicInstant, as local: inout LocalNode) {
         for probe in relayed.expired(at: now) {
-            local.outbox.send([.nack(number: probe.askedNumber)], to: probe.requester)
+            local.outbox.send([.nack(number: probe.requestNumber)], to: probe.requester)
         }
     }
 }
@@ -301,7 +301,7 @@ struct LocalHealth: Hashable, Sendable {
 
     mutating func probeSucceeded() { score = max(0, score - 1) }
     /// A probe failed and no relay said so much as "no": perhaps it is this node that is cut off or slow.
-    mutating func probeFailedInSilence() { score = min(Self.scoreMax, score + 1) }
+    mutating func probeFailedWithoutNack() { score = min(Self.scoreMax, score + 1) }
     mutating func wasAccused() { score = min(Self.scoreMax, score + 1) }
     mutating func wasLate() { score = min(Self.scoreMax, score + 1) }
 }

@@ -29,10 +29,10 @@ struct Suspicion: Hashable, Sendable {
     /// This node began it: it asks confirmers, tells all, and gives the verdict.
     var isOwn: Bool
     /// When more confirmers are asked, while too few have spoken.
-    var askAt: MonotonicInstant?
+    var nextConfirmationAt: MonotonicInstant?
     var asked = 0
     /// When the accuser's last look of its own is over; it serves a verdict whose time has come by then.
-    var lookEndsAt: MonotonicInstant?
+    var finalProbeEndsAt: MonotonicInstant?
     /// Multiplies the shortest wait: local health and flapping.
     let damping: Double
     /// Accusers that make a verdict at the shortest wait.
@@ -69,10 +69,10 @@ struct Suspicion: Hashable, Sendable {
     }
 
     /// What was seen before holds no longer: it begins anew with one accuser.
-    mutating func beginAgain(by accuser: PeerID, at now: MonotonicInstant) {
+    mutating func restart(by accuser: PeerID, at now: MonotonicInstant) {
         startedAt = now
         accusers = [accuser]
-        lookEndsAt = nil
+        finalProbeEndsAt = nil
     }
 
     var isPublic: Bool { publicSince != nil }
@@ -80,14 +80,14 @@ struct Suspicion: Hashable, Sendable {
     /// All know of it.
     mutating func becomePublic(at now: MonotonicInstant) { publicSince = publicSince ?? now }
 
-    var isReadyForAll: Bool { accusers.count >= min(Self.publicNeeded, accusersNeeded) }
+    var isReadyToPublish: Bool { accusers.count >= min(Self.publicNeeded, accusersNeeded) }
 
     mutating func extend(by duration: Duration) { startedAt = startedAt + duration }
 
     /// This process stood still: verdicts that wait in its socket may be as old as that.
-    mutating func wasMissed(for duration: Duration, at now: MonotonicInstant) {
+    mutating func compensatePause(for duration: Duration, at now: MonotonicInstant) {
         extend(by: duration)
-        lookEndsAt = nil
+        finalProbeEndsAt = nil
         if isPublic { publicSince = now }
     }
 
@@ -112,23 +112,23 @@ struct Suspicion: Hashable, Sendable {
             let periods = configuration.suspicionPeriodsMin * damping
             let due = evidence == .accepted ? deadline : startedAt + configuration.period * periods
             // Once asked, it is asked again a while later.
-            return max(due + configuration.period * ProbeTiming.bystander, askAt ?? due)
+            return max(due + configuration.period * ProbeTiming.bystander, nextConfirmationAt ?? due)
         }
-        var due = lookEnds(forVerdictAt: deadline) ?? lookBegins(before: deadline, period: configuration.period)
-        if accusers.count < accusersNeeded, let askAt { due = min(due, askAt) }
+        var due = finalProbeEnd(forVerdictAt: deadline) ?? finalProbeStart(before: deadline, period: configuration.period)
+        if accusers.count < accusersNeeded, let nextConfirmationAt { due = min(due, nextConfirmationAt) }
         return due
     }
 
     /// When the accuser has to look again.
-    private func lookBegins(before deadline: MonotonicInstant, period: Duration) -> MonotonicInstant {
-        let last = deadline + period * -ProbeTiming.lastLook
-        if evidence == .accepted, let askAt { return min(askAt, last) }
+    private func finalProbeStart(before deadline: MonotonicInstant, period: Duration) -> MonotonicInstant {
+        let last = deadline + period * -ProbeTiming.finalProbe
+        if evidence == .accepted, let nextConfirmationAt { return min(nextConfirmationAt, last) }
         return last
     }
 
     /// When the look is over that serves the verdict; nil if none has begun, or the verdict was put off since.
-    func lookEnds(forVerdictAt deadline: MonotonicInstant) -> MonotonicInstant? {
-        lookEndsAt.flatMap { $0 >= deadline ? $0 : nil }
+    func finalProbeEnd(forVerdictAt deadline: MonotonicInstant) -> MonotonicInstant? {
+        finalProbeEndsAt.flatMap { $0 >= deadline ? $0 : nil }
     }
 
     /// Whether a verdict is one that this node could expect, not old news from beyond a partition that has just healed.
@@ -136,12 +136,12 @@ struct Suspicion: Hashable, Sendable {
     /// A verdict follows a suspicion that all have known for a while, on the same evidence, and the accused was not heard
     /// since.
     func expects(
-        _ verdict: MemberClaim, heardAt: MonotonicInstant?, _ configuration: GossipConfiguration, at now: MonotonicInstant
+        _ verdict: MemberClaim, lastContact: MonotonicInstant?, _ configuration: GossipConfiguration, at now: MonotonicInstant
     ) -> Bool {
         guard let publicSince, (evidence == .accepted) == (verdict.evidence == .accepted) else { return false }
         let quiet = configuration.period * configuration.suspicionPeriodsMin
         return now - publicSince >= configuration.period * ProbeTiming.verdictAfter
-            && heardAt.map { now - $0 >= quiet } ?? true
+            && lastContact.map { now - $0 >= quiet } ?? true
     }
 }
 
@@ -154,7 +154,7 @@ struct FlapCounter: Hashable, Sendable {
     static let memory: Duration = .seconds(600)
     static let factorMax = 8.0
 
-    mutating func note(at now: MonotonicInstant) {
+    mutating func countReturn(at now: MonotonicInstant) {
         count = isFresh(at: now) ? min(3, count + 1) : 1
         lastAt = now
     }

@@ -12,12 +12,12 @@ struct IdentityConflict: Hashable, Sendable {
     /// Where others thought that this identity was when this process came.
     private var before: PeerAddress?
     /// The boot id above which the shell was asked for another, until that one comes.
-    private(set) var bootWantedAbove: UInt64?
+    private(set) var bootIDNeededAbove: UInt64?
 
     /// A process older than this is no copy that has just been started, in periods.
     static let newcomerPeriods = 60.0
     /// A second defence within this many periods is a fight.
-    static let fightPeriods = 600.0
+    static let conflictPeriods = 600.0
 
     enum Answer: Hashable, Sendable { case defend, giveUp }
 
@@ -30,7 +30,7 @@ struct IdentityConflict: Hashable, Sendable {
     }
 
     /// Somebody held this identity for a member at another address, under a lower boot id.
-    mutating func foundBefore(_ address: PeerAddress) {
+    mutating func recordPreviousAddress(_ address: PeerAddress) {
         // After a defence the lower boot id is the copy's.
         guard defendedAt == nil else { return }
         before = before ?? address
@@ -44,20 +44,20 @@ struct IdentityConflict: Hashable, Sendable {
     ) -> Answer {
         let isNewcomer = now - startedAt < period * Self.newcomerPeriods
         if isNewcomer, sharesBoot || before == address { return .giveUp }
-        if let defended = defendedAt, now - defended < period * Self.fightPeriods, !ownsLowerAddress { return .giveUp }
+        if let defended = defendedAt, now - defended < period * Self.conflictPeriods, !ownsLowerAddress { return .giveUp }
         defendedAt = now
         return .defend
     }
 
     /// Whether a boot id that is on its way already beats this one.
-    func awaitsBoot(above theirs: UInt64) -> Bool { bootWantedAbove.map { $0 >= theirs } ?? false }
+    func awaitsBoot(above theirs: UInt64) -> Bool { bootIDNeededAbove.map { $0 >= theirs } ?? false }
 
-    mutating func bootWanted(above theirs: UInt64) {
+    mutating func bootIDNeeded(above theirs: UInt64) {
         precondition(
             !awaitsBoot(above: theirs),
-            "a boot id above \(theirs) is asked for, one above \(bootWantedAbove ?? 0) awaited")
-        bootWantedAbove = theirs
+            "a boot id above \(theirs) is asked for, one above \(bootIDNeededAbove ?? 0) awaited")
+        bootIDNeededAbove = theirs
     }
 
-    mutating func bootTaken() { bootWantedAbove = nil }
+    mutating func bootIDAdvanced() { bootIDNeededAbove = nil }
 }

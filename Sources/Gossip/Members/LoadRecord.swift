@@ -39,11 +39,11 @@ package struct LoadRecord: Hashable, Sendable {
         /// It believes that its datagrams do not get through; streams do.
         package static let udpBlocked = Flags(rawValue: 4)
         /// It believes that the address which it advertises does not lead to it.
-        package static let addressDoubtful = Flags(rawValue: 8)
+        package static let addressMismatch = Flags(rawValue: 8)
         /// Its transfers to and from other nodes stall, although gossip works.
         package static let transfersStall = Flags(rawValue: 128)
         /// These the membership sets itself; what a caller puts there is ignored.
-        static let own: Flags = [.draining, .stalled, .udpBlocked, .addressDoubtful]
+        static let own: Flags = [.draining, .stalled, .udpBlocked, .addressMismatch]
         /// Three bits that hold a `NodeFault`.
         static let fault = Flags(rawValue: 0b111 << faultShift)
         static let faultShift = 4
@@ -78,7 +78,7 @@ package struct LoadRecord: Hashable, Sendable {
     ///
     /// Not of processors, memory and disk within a class: they change all the time, and with each change passed on by
     /// all, bytes would grow with the cluster.
-    func isNews(after other: LoadRecord) -> Bool {
+    func differsSignificantly(after other: LoadRecord) -> Bool {
         loadClass != other.loadClass || slots != other.slots || running != other.running || queued != other.queued
             || flags != other.flags || platform != other.platform || keySet != other.keySet
             || hasFoundCorruption != other.hasFoundCorruption || unplaced != other.unplaced

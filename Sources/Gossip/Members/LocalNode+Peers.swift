@@ -7,7 +7,7 @@ extension LocalNode {
     mutating func nextNumber() -> UInt32 { UInt32(truncatingIfNeeded: random.next() >> 32) }
 
     /// Up to `count` members that are up, without repetition, this node never among them.
-    mutating func pickUp(_ count: Int, excluding excluded: [PeerID] = []) -> [PeerID] {
+    mutating func randomLiveMembers(_ count: Int, excluding excluded: [PeerID] = []) -> [PeerID] {
         let up = table.up
         var picked: [PeerID] = []
         // Rejection sampling: cheap as long as few are picked of many; for few members all are tried in order.
@@ -27,18 +27,18 @@ extension LocalNode {
 
     // MARK: Pings and answers
 
-    func pulse(_ number: UInt32) -> ProbePayload {
+    func payload(_ number: UInt32) -> ProbePayload {
         ProbePayload(
             number: number, stateHash: table.stateHash, upCount: UInt16(clamping: table.up.count),
             mapRoot: mapRoots.own, load: ownLoad)
     }
 
-    var farewell: MemberClaim {
+    var leaveClaim: MemberClaim {
         MemberClaim(kind: .left, subject: id, bootID: bootID, incarnation: own.incarnation, accuser: id)
     }
 
     /// What a member that is not simply alive should hear of itself.
-    private func standing(of member: Member) -> MemberClaim? {
+    private func status(of member: Member) -> MemberClaim? {
         switch member.state {
         case .alive, .left: nil
         case .suspect: MemberClaim(.suspect, member, by: id)
@@ -50,45 +50,45 @@ extension LocalNode {
     mutating func sendPing(to entry: MemberTable.Entry, number: UInt32, attempt: Int = 0) {
         // The claim first: the answer then shows the refutation.
         var records: [GossipRecord] = []
-        if let claim = standing(of: entry.member) { records.append(.claim(claim)) }
-        records.append(.ping(pulse(number)))
-        records += roomForAnswers
-        if let news = untoldHoldings(to: entry.member.id) { records.append(news) }
+        if let claim = status(of: entry.member) { records.append(.claim(claim)) }
+        records.append(.ping(payload(number)))
+        records += padding
+        if let updates = unsentCacheSummary(to: entry.member.id) { records.append(updates) }
         let address = entry.member.metadata.address(at: Int(entry.addressIndex) + attempt)
-        outbox.send(records, to: address, ridingAmong: table.up.count)
+        outbox.send(records, to: address, piggybackingFor: table.up.count)
     }
 
     /// Tells a dead member so and pings it: only the member itself can decide, by refuting.
-    mutating func askTheDead(_ member: Member, at address: PeerAddress) {
-        outbox.send([.claim(MemberClaim(.dead, member, by: id)), .ping(pulse(nextNumber()))], to: address, as: .repair)
+    mutating func pingDeadMember(_ member: Member, at address: PeerAddress) {
+        outbox.send([.claim(MemberClaim(.dead, member, by: id)), .ping(payload(nextNumber()))], to: address, as: .repair)
     }
 
     /// What a node sends beside its questions when its address is not the one that it advertises: nobody answers more
     /// bytes there than came.
-    var roomForAnswers: [GossipRecord] {
-        ownLoad.flags.contains(.addressDoubtful) ? [AliveRecord(own).refutation] : []
+    var padding: [GossipRecord] {
+        ownLoad.flags.contains(.addressMismatch) ? [AliveRecord(own).refutation] : []
     }
 
     /// Answers a ping that came in a datagram of so many bytes.
-    mutating func answer(_ pulse: ProbePayload, to origin: Origin, bytes: Int, at now: MonotonicInstant) {
+    mutating func answer(_ payload: ProbePayload, to origin: Origin, bytes: Int, at now: MonotonicInstant) {
         guard let entry = table[origin.id], table.isExpected(origin) else {
-            return outbox.send([shortAnswer(pulse.number, to: origin, bytes: bytes)], to: origin.source)
+            return outbox.send([shortAck(payload.number, to: origin, bytes: bytes)], to: origin.source)
         }
         var records: [GossipRecord] = []
-        if let claim = standing(of: entry.member) { records.append(.claim(claim)) }
-        records.append(.ack(incarnation: ownIncarnation, self.pulse(pulse.number), seenAt: nil))
-        if stage == .leaving { records.append(.claim(farewell)) }
-        if ownIncarnation > 0, pulse.stateHash != table.stateHash { records.append(AliveRecord(own).refutation) }
-        if let news = untoldHoldings(to: origin.id) { records.append(news) }
-        outbox.send(records, to: origin.source, ridingAmong: table.up.count, at: now)
+        if let claim = status(of: entry.member) { records.append(.claim(claim)) }
+        records.append(.ack(incarnation: ownIncarnation, self.payload(payload.number), seenAt: nil))
+        if stage == .leaving { records.append(.claim(leaveClaim)) }
+        if ownIncarnation > 0, payload.stateHash != table.stateHash { records.append(AliveRecord(own).refutation) }
+        if let updates = unsentCacheSummary(to: origin.id) { records.append(updates) }
+        outbox.send(records, to: origin.source, piggybackingFor: table.up.count, at: now)
     }
 
     /// The ack for an address that its sender does not advertise: alone, and no longer than the question.
-    private func shortAnswer(_ number: UInt32, to origin: Origin, bytes: Int) -> GossipRecord {
+    private func shortAck(_ number: UInt32, to origin: Origin, bytes: Int) -> GossipRecord {
         // Who doubts its address already need not be told again, and leaves room for an ack.
-        let isDoubtful = table[origin.id]?.member.load.flags.contains(.addressDoubtful) ?? false
+        let isDoubtful = table[origin.id]?.member.load.flags.contains(.addressMismatch) ?? false
         let seenAt = table.knows(origin) && !isDoubtful ? origin.source : nil
-        let ack = GossipRecord.ack(incarnation: ownIncarnation, pulse(number), seenAt: seenAt)
+        let ack = GossipRecord.ack(incarnation: ownIncarnation, payload(number), seenAt: seenAt)
         if GossipCodec.encode(ack).count <= bytes { return ack }
         let echo = GossipRecord.echo(number: number, incarnation: ownIncarnation, seenAt: seenAt)
         if GossipCodec.encode(echo).count <= bytes { return echo }
@@ -96,10 +96,10 @@ extension LocalNode {
     }
 
     /// This node's holdings, if the peer has not been sent them as they are now; counts them as sent.
-    private mutating func untoldHoldings(to peer: PeerID) -> GossipRecord? {
-        guard holdingsVersion > 0, let told = table[peer]?.holdingsTold, told != holdingsVersion else { return nil }
-        table.holdingsTold(holdingsVersion, to: peer)
-        return .holdings(own.holdings)
+    private mutating func unsentCacheSummary(to peer: PeerID) -> GossipRecord? {
+        guard cacheSummaryVersion > 0, let told = table[peer]?.cacheSummarySent, told != cacheSummaryVersion else { return nil }
+        table.cacheSummarySent(cacheSummaryVersion, to: peer)
+        return .cacheSummary(own.cacheSummary)
     }
 
     // MARK: Records of the layer above
@@ -158,17 +158,17 @@ extension LocalNode {
     // MARK: Load and holdings of others
 
     /// Takes what a ping or an ack says of its sender beside the membership.
-    mutating func learn(_ pulse: ProbePayload, of origin: Origin, at now: MonotonicInstant) {
-        learn(pulse.load, of: origin.id, bootID: origin.bootID, age: .zero, passingOn: false, at: now)
+    mutating func learn(_ payload: ProbePayload, of origin: Origin, at now: MonotonicInstant) {
+        learn(payload.load, of: origin.id, bootID: origin.bootID, age: .zero, rebroadcast: false, at: now)
         guard table.knows(origin) else { return }
-        if mapRoots.differs(pulse.mapRoot, at: now, period: configuration.period) {
+        if mapRoots.differs(payload.mapRoot, at: now, period: configuration.period) {
             outbox.counters.antiEntropy.mapRootDifferences += 1
             outbox.effects.append(.mapRootDiffers(origin.id))
         }
     }
 
     mutating func learn(
-        _ load: LoadRecord, of peer: PeerID, bootID: UInt64, age: Duration, passingOn passesOn: Bool,
+        _ load: LoadRecord, of peer: PeerID, bootID: UInt64, age: Duration, rebroadcast rebroadcasts: Bool,
         at now: MonotonicInstant
     ) {
         guard peer != id, let entry = table[peer], entry.member.bootID == bootID else { return }
@@ -184,32 +184,32 @@ extension LocalNode {
         }
         table.updateLoad(load, of: peer, at: written)
         let isPushed = load.loadClass != before.loadClass
-        if passesOn, load.isNews(after: before) {
+        if rebroadcasts, load.differsSignificantly(after: before) {
             outbox.gossip(.load(peer, bootID: bootID, load, age: age), as: .load(peer), pushing: isPushed, at: now)
         }
         guard load != before, let member = table[peer]?.member else { return }
         outbox.effects.append(.report(MemberChange(kind: .load, member: member)))
     }
 
-    mutating func learn(_ holdings: CacheSummary, of peer: PeerID, bootID: UInt64) {
-        guard peer != id, let entry = table[peer], entry.member.bootID == bootID, entry.member.holdings != holdings
+    mutating func learn(_ cacheSummary: CacheSummary, of peer: PeerID, bootID: UInt64) {
+        guard peer != id, let entry = table[peer], entry.member.bootID == bootID, entry.member.cacheSummary != cacheSummary
         else { return }
-        table.updateHoldings(holdings, of: peer)
+        table.updateCacheSummary(cacheSummary, of: peer)
         guard let member = table[peer]?.member else { return }
-        outbox.effects.append(.report(MemberChange(kind: .holdings, member: member)))
+        outbox.effects.append(.report(MemberChange(kind: .cacheSummary, member: member)))
     }
 
     // MARK: To all
 
     mutating func push(at now: MonotonicInstant) {
-        let addresses = pickUp(Dissemination.pushFanOut).compactMap { table[$0]?.address }
+        let addresses = randomLiveMembers(Dissemination.pushFanOut).compactMap { table[$0]?.address }
         outbox.push(to: addresses, membersUp: table.up.count, at: now)
     }
 
     /// The table from a random place on, this node first, so that a table too large for one message is covered in turns.
     ///
     /// `requester` is what this node knew of who asks until it did: a copy learns so that its identity is in use.
-    mutating func wholeState(to requester: Member? = nil, at now: MonotonicInstant) -> [UInt8] {
+    mutating func fullState(to requester: Member? = nil, at now: MonotonicInstant) -> [UInt8] {
         let members = table.members.filter { $0.id != id }
         let start = members.isEmpty ? 0 : Int(random.next() >> 33) % members.count
         let entries = ([own] + members[start...] + members[..<start]).map { member in

@@ -7,19 +7,19 @@ struct LocalNode: Sendable {
     let configuration: GossipConfiguration
     let id: PeerID
     private(set) var bootID: UInt64
-    private(set) var stage = LifeStage.waiting
+    private(set) var stage = LifecycleState.waiting
     var random: SplitMix64
     var table: MemberTable
     var outbox: Outbox
-    var mapRoots: MapRoots
-    private(set) var snapshots: SnapshotTimes
+    var mapRoots: MapRootComparison
+    private(set) var snapshots: PersistSchedule
     var publishedSequence: UInt32 = 0
     private var observations = AddressObservations()
     private var loadPushAllowedAt: MonotonicInstant
     /// The metadata changed after the others met this boot.
     private var hasNewMetadata = false
     /// Grows with each change of this node's holdings.
-    var holdingsVersion: UInt32 = 0
+    var cacheSummaryVersion: UInt32 = 0
 
     /// `table` may know other members already; this node is added to it.
     init(
@@ -33,8 +33,8 @@ struct LocalNode: Sendable {
         self.table = table
         outbox = Outbox(
             datagramBytesMax: configuration.datagramBytesMax, bytesPerSecond: configuration.bytesPerSecond, at: now)
-        mapRoots = MapRoots(at: now)
-        snapshots = SnapshotTimes(at: now)
+        mapRoots = MapRootComparison(at: now)
+        snapshots = PersistSchedule(at: now)
         loadPushAllowedAt = now
         var load = LoadRecord()
         load.slots = metadata.slots
@@ -58,13 +58,13 @@ struct LocalNode: Sendable {
 
     // MARK: Life
 
-    mutating func enter(_ next: LifeStage) {
+    mutating func enter(_ next: LifecycleState) {
         precondition(next > stage, "\(id) goes from \(stage) to \(next); a stage never comes back")
         stage = next
     }
 
     /// Goes on under a higher boot id, as if it had restarted; says whether it did.
-    mutating func takeBoot(_ boot: UInt64, at now: MonotonicInstant) -> Bool {
+    mutating func advanceBootID(_ boot: UInt64, at now: MonotonicInstant) -> Bool {
         guard stage == .running, boot > bootID, var entry = table[id] else { return false }
         bootID = boot
         outbox.counters.bootsTaken += 1
@@ -78,13 +78,13 @@ struct LocalNode: Sendable {
     }
 
     /// Says good-bye to all, and has the members written down for the next start.
-    mutating func sayGoodbye(at now: MonotonicInstant) {
+    mutating func announceLeave(at now: MonotonicInstant) {
         guard var entry = table[id] else { return }
         enter(.leaving)
         entry.member.state = .left
         table.set(entry, at: now)
         persist(at: now)
-        outbox.gossip(.claim(farewell), as: .standing(id), at: now)
+        outbox.gossip(.claim(leaveClaim), as: .status(id), at: now)
     }
 
     /// Tells all a higher incarnation than the one that somebody speaks of.
@@ -102,13 +102,13 @@ struct LocalNode: Sendable {
         // The others know the metadata unless it changed after they met this boot.
         let alive = AliveRecord(own)
         outbox.gossip(
-            hasNewMetadata || isRefuting == false ? .alive(alive) : alive.refutation, as: .standing(id), at: now)
+            hasNewMetadata || isRefuting == false ? .alive(alive) : alive.refutation, as: .status(id), at: now)
     }
 
     /// Whether another process wrote this under this node's very boot id: what only a copied machine does.
     ///
     /// An older record of this process has a lower incarnation.
-    func isOfTwin(_ alive: AliveRecord) -> Bool {
+    func isFromClone(_ alive: AliveRecord) -> Bool {
         alive.bootID == bootID && alive.incarnation >= own.incarnation
             && !own.metadata.isReached(at: alive.metadata.address)
     }
@@ -164,7 +164,7 @@ struct LocalNode: Sendable {
         guard next != before else { return }
         next.sequence = before.sequence &+ 1
         table.updateLoad(next, of: id, at: now)
-        guard next.isNews(after: before) else { return }
+        guard next.differsSignificantly(after: before) else { return }
         // A change of class is pushed at once, at most once per period; draining always.
         let isPushed =
             next.loadClass != before.loadClass && (now >= loadPushAllowedAt || next.isDraining != before.isDraining)
@@ -172,10 +172,10 @@ struct LocalNode: Sendable {
         outbox.gossip(.load(id, bootID: bootID, next, age: .zero), as: .load(id), pushing: isPushed, at: now)
     }
 
-    mutating func changeHoldings(_ holdings: CacheSummary) {
-        guard holdings != own.holdings else { return }
-        holdingsVersion += 1
-        table.updateHoldings(holdings, of: id)
+    mutating func updateCacheSummary(_ cacheSummary: CacheSummary) {
+        guard cacheSummary != own.cacheSummary else { return }
+        cacheSummaryVersion += 1
+        table.updateCacheSummary(cacheSummary, of: id)
     }
 
     mutating func changeMetadata(_ metadata: MemberMetadata, at now: MonotonicInstant) {
@@ -195,14 +195,14 @@ struct LocalNode: Sendable {
 
     /// A member saw this node's datagrams come from an address that this node may not advertise.
     mutating func wasSeen(at address: PeerAddress, by witness: PeerID, _ now: MonotonicInstant) {
-        guard !own.metadata.isReached(at: address), observations.note(address, by: witness, at: now) else { return }
+        guard !own.metadata.isReached(at: address), observations.record(address, by: witness, at: now) else { return }
         outbox.effects.append(.notice(.advertisedAddressDiffers(seenAt: address)))
-        setFlag(.addressDoubtful, true, at: now)
+        setFlag(.addressMismatch, true, at: now)
     }
 }
 
 /// How far this process has come as a member; it never goes back.
-enum LifeStage: Int, Hashable, Sendable, Comparable {
+enum LifecycleState: Int, Hashable, Sendable, Comparable {
     /// Before `.join`.
     case waiting
     case running
@@ -211,7 +211,7 @@ enum LifeStage: Int, Hashable, Sendable, Comparable {
     /// It says nothing more.
     case left
 
-    static func < (left: LifeStage, right: LifeStage) -> Bool { left.rawValue < right.rawValue }
+    static func < (left: LifecycleState, right: LifecycleState) -> Bool { left.rawValue < right.rawValue }
 }
 
 /// Where members say they see this node, when that is no address that it advertises.
@@ -226,7 +226,7 @@ struct AddressObservations: Hashable, Sendable {
     static let quiet: Duration = .seconds(600)
 
     /// Whether a second member saw this node at the same address, and nothing was said of it lately.
-    mutating func note(_ seen: PeerAddress, by member: PeerID, at now: MonotonicInstant) -> Bool {
+    mutating func record(_ seen: PeerAddress, by member: PeerID, at now: MonotonicInstant) -> Bool {
         if let quietUntil, now < quietUntil { return false }
         guard address == seen, let witness, witness != member else {
             address = seen
@@ -239,7 +239,7 @@ struct AddressObservations: Hashable, Sendable {
 }
 
 /// When the members are written down for a rejoin: after each change that matters there, but not too often.
-struct SnapshotTimes: Hashable, Sendable {
+struct PersistSchedule: Hashable, Sendable {
     private(set) var dueAt: MonotonicInstant?
     /// Not before this instant.
     private(set) var allowedAt: MonotonicInstant

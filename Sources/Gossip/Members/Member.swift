@@ -12,7 +12,7 @@ package struct Member: Hashable, Sendable {
     package internal(set) var load: LoadRecord
     /// When the member wrote that load record, as far as this node can tell; nil before the first.
     package internal(set) var loadAt: MonotonicInstant?
-    package internal(set) var holdings = CacheSummary()
+    package internal(set) var cacheSummary = CacheSummary()
     /// What is known of the way to it beside its state.
     package internal(set) var condition = Condition.well
 

@@ -26,7 +26,7 @@ package struct MemberChange: Hashable, Sendable {
         /// Load record changed.
         case load
         /// Holdings changed.
-        case holdings
+        case cacheSummary = "holdings"
         /// Its condition changed: stalled, reached by streams only, or well again.
         case condition
     }
@@ -50,9 +50,9 @@ package enum GossipNotice: Hashable, Sendable {
     /// Another process speaks with this node's id and a higher boot id: a cloned root directory.
     case identityConflict(PeerAddress)
     /// The process at this address keeps the identity; this one says nothing more to anybody.
-    case identityGivenUp(PeerAddress)
+    case identityRelinquished(PeerAddress)
     /// This node's own loop was stopped or overloaded for about this long; its probes were void.
-    case loopWasLate(Duration)
+    case eventLoopStalled(Duration)
     /// User records left the queue unsent because it was full.
     case userRecordsDropped(Int)
     /// Members see this node's datagrams come from this address, which is none of those that it advertises.

@@ -5,7 +5,7 @@ struct MemberTable: Sendable {
     struct Entry: Sendable {
         var member: Member
         /// When a datagram of it came last.
-        var heardAt: MonotonicInstant?
+        var lastContact: MonotonicInstant?
         /// Which of its addresses answered last.
         var addressIndex: UInt8 = 0
         /// Probes in a row that only a stream answered.
@@ -16,9 +16,9 @@ struct MemberTable: Sendable {
         var downSince: MonotonicInstant?
         /// Where it was reached last, else where it says.
         var address: PeerAddress { member.metadata.address(at: Int(addressIndex)) }
-        var userWindow = UserWindow()
+        var userWindow = DeduplicationWindow()
         /// Version of this node's holdings that the member was sent last.
-        var holdingsTold: UInt32 = 0
+        var cacheSummarySent: UInt32 = 0
     }
 
     /// Most members that are kept; for one more the oldest tombstone goes, and with none it is ignored.
@@ -140,10 +140,10 @@ struct MemberTable: Sendable {
         }
     }
 
-    mutating func updateHoldings(_ holdings: CacheSummary, of id: PeerID) { update(id) { $0.member.holdings = holdings } }
+    mutating func updateCacheSummary(_ cacheSummary: CacheSummary, of id: PeerID) { update(id) { $0.member.cacheSummary = cacheSummary } }
 
     /// Notes that the peer has been sent this node's holdings in their present version.
-    mutating func holdingsTold(_ version: UInt32, to id: PeerID) { update(id) { $0.holdingsTold = version } }
+    mutating func cacheSummarySent(_ version: UInt32, to id: PeerID) { update(id) { $0.cacheSummarySent = version } }
 
     mutating func setSuspicion(_ suspicion: Suspicion?, of id: PeerID) {
         if let suspicion {
@@ -176,7 +176,7 @@ struct MemberTable: Sendable {
     func place(of id: PeerID) -> Int? { up.place(of: id) }
 
     /// Whether one more has room; the oldest tombstone goes for it when the table is full.
-    mutating func makeRoom(at now: MonotonicInstant) -> Bool {
+    mutating func evictTombstoneIfFull(at now: MonotonicInstant) -> Bool {
         guard isFull else { return true }
         let oldest = (dead + left).min { (self[$0]?.downSince ?? now) < (self[$1]?.downSince ?? now) }
         guard let oldest else { return false }
@@ -185,7 +185,7 @@ struct MemberTable: Sendable {
     }
 
     /// Takes out the down that have been remembered long enough.
-    mutating func forgetOld(before instant: MonotonicInstant, at now: MonotonicInstant) {
+    mutating func expireTombstones(before instant: MonotonicInstant, at now: MonotonicInstant) {
         for id in dead + left where (self[id]?.downSince ?? now) < instant { forget(id, at: now) }
     }
 
@@ -235,7 +235,7 @@ extension MemberTable {
     /// Takes a member's own word; an accusation of the member ends with it.
     mutating func admit(_ alive: AliveRecord, at now: MonotonicInstant) -> Arrival {
         guard var entry = self[alive.id] else {
-            guard makeRoom(at: now) else { return .refused }
+            guard evictTombstoneIfFull(at: now) else { return .refused }
             var load = LoadRecord()
             load.slots = alive.metadata.slots
             let member = Member(
@@ -261,7 +261,7 @@ extension MemberTable {
         entry.member.condition = entry.member.condition == .stalled ? .well : entry.member.condition
         entry.downSince = nil
         entry.addressIndex = before.metadata == alive.metadata ? entry.addressIndex : 0
-        if before.state == .dead, alive.bootID == before.bootID { entry.returns.note(at: now) }
+        if before.state == .dead, alive.bootID == before.bootID { entry.returns.countReturn(at: now) }
         setSuspicion(nil, of: alive.id)
         set(entry, at: now)
         return .renewed(from: before, to: entry.member)
@@ -277,7 +277,7 @@ extension MemberTable {
     }
 
     /// Marks a member as dead or gone; an accusation of it ends.
-    mutating func takeDown(
+    mutating func markDown(
         _ before: Entry, by claim: MemberClaim, to state: Member.State, at now: MonotonicInstant
     ) -> Member {
         precondition(state == .dead || state == .left, "\(claim.subject) is taken down to \(state)")
@@ -321,7 +321,7 @@ extension [PeerID] {
 }
 
 /// A table of members that many nodes of one process start from, and share as long as they do not change it.
-package struct MemberCensus: Sendable {
+package struct SharedMemberTable: Sendable {
     var table: MemberTable
 
     package init(_ members: [(id: PeerID, bootID: UInt64, metadata: MemberMetadata)], at now: MonotonicInstant) {

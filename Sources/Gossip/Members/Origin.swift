@@ -18,7 +18,7 @@ extension MemberTable {
     }
 
     /// Where a long answer may go: to the source only if the sender advertises it, as anybody may have written it.
-    func answerAddress(_ origin: Origin) -> PeerAddress {
+    func replyAddress(_ origin: Origin) -> PeerAddress {
         guard let entry = self[origin.id], !entry.member.metadata.isReached(at: origin.source) else {
             return origin.source
         }

@@ -35,13 +35,13 @@ package actor ClusterShell: PeerDialer {
     }
 
     /// Changes and records that may wait for the rest of the node: some minutes' worth in a cluster of hundreds.
-    static let newsMax = 65_536
+    static let eventsMax = 65_536
 
     /// How long a member that has left is still shown: an autoscaler replaces many nodes a day.
-    private static let leftShownFor = Duration.seconds(300)
+    private static let leftMemberTTL = Duration.seconds(300)
 
     /// What the rest of the node is told, in the order in which it happened.
-    enum News: Sendable {
+    enum Event: Sendable {
         case changed(MemberChange)
         case delivered([UInt8], PeerID)
         case deliveredDirect([UInt8], PeerID)
@@ -53,18 +53,18 @@ package actor ClusterShell: PeerDialer {
     private let links: PeerLinks
     private let logger: Logger
     private var listener: Listener?
-    private let (news, newsFeed) = AsyncStream.makeStream(of: News.self, bufferingPolicy: .bufferingOldest(newsMax))
+    private let (events, eventFeed) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingOldest(eventsMax))
     private var causes = RateLimitedLog<Cause>()
     /// What was noticed and is shown until it is over.
-    private enum NodeCondition: Int { case identity, address, blocked }
-    private var standing: [NodeCondition: String] = [:]
+    private enum WarningKind: Int { case identity, address, blocked }
+    private var activeWarnings: [WarningKind: String] = [:]
     private let view = Mutex(KnownMembers())
     private let draining = Mutex(false)
     private let stalled = Mutex(StalledPeers())
     /// Peers to which no stream could be opened since `takeFailedDials`.
     private let failedDials = Mutex<Set<PeerID>>([])
     /// Another process keeps this node's identity: what the membership knew then says nothing of now.
-    private var hasGivenUp = false
+    private var hasRelinquishedIdentity = false
 
     package init(selfID: PeerID, own: Member, shell: MembershipShell, links: PeerLinks, logger: Logger) {
         self.selfID = selfID
@@ -80,15 +80,15 @@ package actor ClusterShell: PeerDialer {
     package func run(seeds: [PeerAddress], listener: Listener) async {
         self.listener = listener
         do {
-            try await shell.begin(seeds: seeds) { [weak self] output in self?.assumeIsolated { $0.take(output) } }
+            try await shell.begin(seeds: seeds) { [weak self] output in self?.assumeIsolated { $0.receive(output) } }
         } catch {
             logger.error("gossip cannot start", metadata: ["error": "\(error)"])
             return
         }
         await withTaskGroup(of: Void.self) { group in
-            group.addTask { [news] in
+            group.addTask { [events] in
                 // One after the other: a death that overtook the return to life would leave a ghost.
-                for await item in news {
+                for await item in events {
                     switch item {
                     case .changed(let change): await listener.changed(change)
                     case .delivered(let bytes, let peer): await listener.delivered(bytes, peer)
@@ -110,24 +110,24 @@ package actor ClusterShell: PeerDialer {
     package func setLoad(_ load: LoadRecord) { handle(.loadChanged(load)) }
 
     /// Gossips how many cache keys and bytes this node holds.
-    package func setHoldings(_ holdings: CacheSummary) { handle(.holdingsChanged(holdings)) }
+    package func setCacheSummary(_ cacheSummary: CacheSummary) { handle(.cacheSummaryChanged(cacheSummary)) }
 
     /// What the protocol has done and met so far.
     package var counters: GossipCounters { state.report }
     /// 0 well … 7: how much this node doubts itself.
     package var localHealth: Int { state.localHealthScore }
     /// Word of the cluster that the rest of the node had no room for.
-    package private(set) var newsDropped: UInt64 = 0
+    package private(set) var eventsDropped: UInt64 = 0
     /// Times that the wall clock was set while this node ran.
     package var clockJumps: UInt64 { shell.assumeIsolated { $0.clockJumps } }
     /// What an operator should look at now, in words.
     package var warnings: [String] {
         let flags = state.own.load.flags
-        return standing.keys.sorted { $0.rawValue < $1.rawValue }.compactMap { cause in
+        return activeWarnings.keys.sorted { $0.rawValue < $1.rawValue }.compactMap { cause in
             switch cause {
-            case .address where !flags.contains(.addressDoubtful): nil
+            case .address where !flags.contains(.addressMismatch): nil
             case .blocked where !flags.contains(.udpBlocked): nil
-            default: standing[cause]
+            default: activeWarnings[cause]
             }
         }
     }
@@ -163,12 +163,12 @@ package actor ClusterShell: PeerDialer {
     func setMapRoot(_ root: UInt32) { handle(.mapRootChanged(root)) }
 
     /// All members ever heard of, this node included, by name.
-    package var allMembers: [Member] { hasGivenUp ? [state.own] : state.members }
+    package var allMembers: [Member] { hasRelinquishedIdentity ? [state.own] : state.members }
 
     /// The same without those that left long ago, with the instant that their load's age is counted to.
     package var membersNow: ([Member], MonotonicInstant) {
         let now = shell.assumeIsolated { $0.now }
-        return (hasGivenUp ? [state.own] : state.members(leftWithin: Self.leftShownFor, at: now), now)
+        return (hasRelinquishedIdentity ? [state.own] : state.members(leftWithin: Self.leftMemberTTL, at: now), now)
     }
 
     /// Serves a member's push/pull.
@@ -178,13 +178,13 @@ package actor ClusterShell: PeerDialer {
 
     private func handle(_ event: Membership.Event) { shell.assumeIsolated { $0.handle(event) } }
 
-    private func take(_ output: MembershipShell.Output) {
+    private func receive(_ output: MembershipShell.Output) {
         switch output {
         case .changed(let change): report(change)
         case .notice(let notice): log(notice)
-        case .delivered(let bytes, let peer): tell(.delivered(bytes, peer))
-        case .deliveredDirect(let bytes, let peer): tell(.deliveredDirect(bytes, peer))
-        case .mapRootDiffers(let peer): tell(.mapRootDiffers(peer))
+        case .delivered(let bytes, let peer): enqueue(.delivered(bytes, peer))
+        case .deliveredDirect(let bytes, let peer): enqueue(.deliveredDirect(bytes, peer))
+        case .mapRootDiffers(let peer): enqueue(.mapRootDiffers(peer))
         case .persist(let members): listener?.persist(members)
         case .clockJumped(let step): logClockJump(step)
         }
@@ -198,12 +198,12 @@ package actor ClusterShell: PeerDialer {
         }
         if !member.isUp || change.kind == .restarted { stalled.withLock { _ = $0.peers.remove(member.id) } }
         if let before, before.isUp { reportStall(of: member, wasAllowed: stalls.allows(before)) }
-        if change.kind != .load, change.kind != .holdings {
+        if change.kind != .load, change.kind != .cacheSummary {
             logger.info(
                 "member \(change.kind.rawValue)",
                 metadata: ["member": "\(change.member.name)", "address": "\(change.member.address)"])
         }
-        tell(.changed(change))
+        enqueue(.changed(change))
     }
 
     // MARK: Stalled transfers
@@ -220,7 +220,7 @@ package actor ClusterShell: PeerDialer {
     /// Reports the start and the end of a stall like those of a partition, so that both sides reconcile their results.
     private func reportStall(of member: Member, wasAllowed: Bool) {
         guard member.isUp, member.id != selfID, stalls.allows(member) != wasAllowed else { return }
-        tell(.changed(MemberChange(kind: wasAllowed ? .suspected : .returned, member: member)))
+        enqueue(.changed(MemberChange(kind: wasAllowed ? .suspected : .returned, member: member)))
     }
 
     nonisolated func takeFailedDials() -> Set<PeerID> {
@@ -230,9 +230,9 @@ package actor ClusterShell: PeerDialer {
         }
     }
 
-    func tell(_ item: News) {
-        guard case .dropped = newsFeed.yield(item) else { return }
-        newsDropped += 1
+    func enqueue(_ item: Event) {
+        guard case .dropped = eventFeed.yield(item) else { return }
+        eventsDropped += 1
         log(.overload, .error, "this node is overloaded and dropped gossip")
     }
 
@@ -258,7 +258,7 @@ package actor ClusterShell: PeerDialer {
         let failure = links.assumeIsolated { $0.dialFailure(at: seed) }
         if let failure, case .incompatibleVersion = failure { return "cannot join a seed: \(failure)" }
         guard case .handshakeFailed(_, let reason) = failure,
-            reason != WireError.selfDialed, !reason.hasPrefix(WireError.silentHandshake)
+            reason != WireError.selfDialed, !reason.hasPrefix(WireError.handshakeTimedOut)
         else { return nil }
         return "seed \(seed) refuses this node: it probably has another cluster key or cluster name (\(reason)); "
             + "give both the same --cluster-key-file and --cluster-name, and --join the seed's --bind address"
@@ -282,25 +282,25 @@ package actor ClusterShell: PeerDialer {
         case .identityConflict(let address):
             let text =
                 "\(address) uses this node's identity: its root directory is a copy; give one of the two a new root"
-            standing[.identity] = text
+            activeWarnings[.identity] = text
             log(.identity, .error, text)
-        case .identityGivenUp(let address):
-            hasGivenUp = true
+        case .identityRelinquished(let address):
+            hasRelinquishedIdentity = true
             let text =
                 "\(address) had this node's identity first: this node is a copy and takes no part; give it a new root"
-            standing[.identity] = text
+            activeWarnings[.identity] = text
             log(.givenUp, .error, text)
-        case .loopWasLate(let duration):
+        case .eventLoopStalled(let duration):
             log(.stall, .warning, "this node was stopped or overloaded for \(duration.inSeconds) s")
         case .userRecordsDropped(let count):
             log(.records, .warning, "\(count) cache announcements were dropped: too many at once")
         case .advertisedAddressDiffers(let seen):
             let text = "members see this node at \(seen), which it does not advertise; see --advertise"
-            standing[.address] = text
+            activeWarnings[.address] = text
             log(.address, .warning, text)
         case .datagramsBlocked:
             let text = "this node's datagrams do not get through; is UDP blocked? streams are used instead"
-            standing[.blocked] = text
+            activeWarnings[.blocked] = text
             log(.blocked, .warning, text)
         case .tableFull(let members):
             log(

@@ -14,7 +14,7 @@ package struct GossipReport {
         package var keyExchanges: (made: UInt64, failed: UInt64) = (0, 0)
         package var clockJumps: UInt64 = 0
         /// Word of the cluster that the rest of the node had no room for.
-        package var newsDropped: UInt64 = 0
+        package var eventsDropped: UInt64 = 0
         package var seedsUnresolved: UInt64 = 0
         /// Messages of multicast DNS that are none; 0 without it.
         package var discoveriesMalformed: UInt64 = 0
@@ -30,7 +30,7 @@ package struct GossipReport {
         add("keys", ["ringsExchanged": shells.keyExchanges.made, "ringsFailed": shells.keyExchanges.failed])
         counters["localHealth"] = UInt64(max(0, shells.localHealth))
         counters["clockJumps"] = shells.clockJumps
-        counters["newsDropped"] = shells.newsDropped
+        counters["newsDropped"] = shells.eventsDropped
         counters["seedsUnresolved"] = shells.seedsUnresolved
         counters["mdns.malformed"] = shells.discoveriesMalformed
         add(gossip)

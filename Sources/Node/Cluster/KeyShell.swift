@@ -21,7 +21,7 @@ package actor KeyShell {
     /// What may happen often and is logged once a minute.
     private enum Cause: Hashable { case ringRefused }
 
-    private static let exchangeLimit = Duration.seconds(5)
+    private static let exchangeTimeout = Duration.seconds(5)
 
     private let links: PeerLinks
     private let cluster: ClusterShell
@@ -34,7 +34,7 @@ package actor KeyShell {
     /// What the links use.
     private var used: ClusterKeyRing
     /// Under way while the links do not use the newest ring yet.
-    private var telling: Task<Void, Never>?
+    private var applying: Task<Void, Never>?
     private var wakeAt = MonotonicInstant.zero
     private var sleep: Task<Void, Never>?
     private let (exchanged, exchangeFeed) = AsyncStream.makeStream(of: Exchange.self)
@@ -82,17 +82,17 @@ package actor KeyShell {
     package func run() async {
         await withDiscardingTaskGroup { group in
             group.addTask {
-                for await other in self.links.otherKeys { await self.handle(.otherKey(other.peer, other.address)) }
+                for await other in self.links.keyMismatches { await self.handle(.keyMismatch(other.peer, other.address)) }
             }
-            group.addTask { await self.keepTime() }
-            for await exchange in exchanged { group.addTask { await self.carryOut(exchange) } }
+            group.addTask { await self.runTimer() }
+            for await exchange in exchanged { group.addTask { await self.perform(exchange) } }
         }
         isOver = true
         for (_, operators) in waiting { operators.resume(throwing: CancellationError()) }
         waiting = [:]
     }
 
-    private func keepTime() async {
+    private func runTimer() async {
         // A node without a key has nothing to tell.
         while !Task.isCancelled, rotation.ring.hasClusterKey {
             handle(.timer(await peers()))
@@ -133,8 +133,8 @@ package actor KeyShell {
             case .answer(let token, let ring): answers[token] = ring
             case .adopt(let ring, let cause):
                 // The rest of the effects follow from a ring that there is not.
-                guard keep(ring, cause) else { return handle(.notKept) }
-            case .agreed(let address): Task { await links.keysAgreed(at: address) }
+                guard keep(ring, cause) else { return handle(.notPersisted) }
+            case .agreed(let address): Task { await links.keyRingMatched(at: address) }
             case .finish(let token, let error):
                 guard let requester = waiting.removeValue(forKey: token) else { break }
                 if let error { requester.resume(throwing: error) } else { requester.resume() }
@@ -154,14 +154,14 @@ package actor KeyShell {
             logger.error("cannot store the key ring", metadata: ["path": "\(path)", "error": "\(error)"])
             return false
         }
-        rotation.wasKept()
+        rotation.didPersist()
         logger.notice(
-            "the cluster keys changed: \(words(cause))",
+            "the cluster keys changed: \(describe(cause))",
             metadata: [
                 "seals": "\(ring.entries[0].fingerprint)", "inService": "\(ring.installed.count)",
                 "retired": "\(ring.entries.count - ring.installed.count)",
             ])
-        if telling == nil { telling = Task { await tell() } }
+        if applying == nil { applying = Task { await applyRing() } }
         return true
     }
 
@@ -172,9 +172,9 @@ package actor KeyShell {
                 + "find the node that makes such rings, stop it, then `peerbuild keys rotate`")
     }
 
-    private func words(_ cause: Rotation.Cause) -> String {
+    private func describe(_ cause: Rotation.Cause) -> String {
         switch cause {
-        case .graceOver: "a retired key expired"
+        case .gracePeriodEnded: "a retired key expired"
         case .ordered(let step): "an operator's \(step.rawValue)"
         case .learned(let peer): peer.map { "node \(cluster.name(of: $0)) had newer keys" } ?? "a peer had newer keys"
         }
@@ -182,7 +182,7 @@ package actor KeyShell {
 
     /// Brings the newest ring to the links, and word of it to the rest of the node; one such task at a time, so that no
     /// ring overtakes a newer one.
-    private func tell() async {
+    private func applyRing() async {
         while used != rotation.ring {
             let (fresh, before) = (rotation.ring, used)
             used = fresh
@@ -194,14 +194,14 @@ package actor KeyShell {
             if fresh.mapKey != before.mapKey { await mapKeyChanged(fresh.mapKey) }
             await loadChanged()
         }
-        telling = nil
+        applying = nil
     }
 
-    private func carryOut(_ exchange: Exchange) async {
+    private func perform(_ exchange: Exchange) async {
         let links = links
         do {
             let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
-            let answer = try await withTimeLimit(Self.exchangeLimit, orThrow: timedOut) {
+            let answer = try await withTimeLimit(Self.exchangeTimeout, orThrow: timedOut) {
                 try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
                     .exchange(exchange.message)
             }
@@ -221,7 +221,7 @@ package actor KeyShell {
         let token = tokens
         handle(.exchangeRequested(token: token, theirs))
         // The links open what the peer may seal with once it has the answer.
-        await telling?.value
+        await applying?.value
         // None when the ring could not be kept: what a restart would forget is not shown.
         if let ring = answers.removeValue(forKey: token) { try await stream.send(ring.encoded()) }
         await stream.finish()
@@ -231,7 +231,7 @@ package actor KeyShell {
 
     /// Carries out an operator's word, here and at all live members.
     package func change(_ change: KeyChange) async throws {
-        let order: KeyOrder<ClusterKey>
+        let order: KeyCommand<ClusterKey>
         switch change {
         case .list: return
         case .install(let text): order = .install(try ClusterKey(base64: text, place: "the key to install"))
@@ -247,6 +247,6 @@ package actor KeyShell {
             handle(.ordered(token: token, order))
         }
         // The links seal with it when the operator is told so.
-        await telling?.value
+        await applying?.value
     }
 }

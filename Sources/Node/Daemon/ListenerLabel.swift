@@ -80,7 +80,7 @@ struct AddressNews {
     /// Networks of containers may come and go all the time, and each change goes to all members.
     static let pause = Duration.seconds(60)
     /// How long an address is gone before that is told: steps are kept from it meanwhile, whoever has it now.
-    static let patience = Duration.seconds(600)
+    static let removalDelay = Duration.seconds(600)
 
     private var told: Set<String>
     private var toldAt: ContinuousClock.Instant?
@@ -97,7 +97,7 @@ struct AddressNews {
         if told.isSuperset(of: addresses) {
             let since = lostAt ?? now
             lostAt = since
-            guard now - since >= Self.patience else { return false }
+            guard now - since >= Self.removalDelay else { return false }
         } else {
             guard toldAt.map({ now - $0 >= Self.pause }) ?? true else { return false }
         }

@@ -20,7 +20,7 @@ extension Node {
     /// Where a node listens but for peers: for clients, for browsers, and for nodes that look for others by multicast DNS.
     private static func otherListeners(_ settings: NodeConfiguration) -> [PeerAddress] {
         settings.api.tcpAddresses + [settings.process.httpAddress].compactMap(\.self)
-            + (settings.cluster.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: LinkBeacon.port)] : [])
+            + (settings.cluster.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: MDNSResponder.port)] : [])
     }
 
     /// Tells the step executor where nodes listen now.

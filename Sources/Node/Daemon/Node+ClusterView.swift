@@ -29,8 +29,8 @@ extension Node: ClusterView {
             view.labels[ListenerLabel.key] = nil
             let emulated = member.metadata.capabilities.emulators.map { "\(Platform(os: "linux", architecture: $0))" }
             view.platforms = member.platforms + emulated.filter { !member.platforms.contains($0) }
-            view.cacheKeys = Int(member.holdings.cacheKeys)
-            view.cacheBytes = Int64(clamping: member.holdings.cacheBytes)
+            view.cacheKeys = Int(member.cacheSummary.cacheKeys)
+            view.cacheBytes = Int64(clamping: member.cacheSummary.cacheBytes)
             view.version = member.version
             view.isSelf = member.id == selfID
             view.loadAgeSeconds = view.isSelf ? 0 : member.loadAge(at: now)?.inSeconds
@@ -63,7 +63,7 @@ extension Node: ClusterView {
             let flags = member.load.flags
             if flags.contains(.stalled), member.condition != .stalled { conditions.append("stalled") }
             if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
-            if flags.contains(.addressDoubtful) { conditions.append("address-doubtful") }
+            if flags.contains(.addressMismatch) { conditions.append("address-doubtful") }
             if flags.contains(.draining) { conditions.append("draining") }
             if member.load.hasFoundCorruption { conditions.append("corruption-found") }
             if member.load.isDiskLow { conditions.append("disk-low") }
@@ -96,7 +96,7 @@ extension Node: ClusterView {
         shells.localHealth = await cluster.localHealth
         shells.keyExchanges = await (keys.exchanges, keys.exchangesFailed)
         shells.clockJumps = await cluster.clockJumps
-        shells.newsDropped = await cluster.newsDropped
+        shells.eventsDropped = await cluster.eventsDropped
         shells.seedsUnresolved = await peers.seeds.failures
         shells.digestsBehind = await digests.digestsBehind(await cluster.membersNow.0)
         shells.discoveriesMalformed = await peers.discovery?.malformed ?? 0

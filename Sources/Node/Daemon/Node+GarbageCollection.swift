@@ -134,7 +134,7 @@ extension Node: LocalCache {
             guard let layer = Digest(hex: thing.id) else { continue }
             for keeper in thing.keepers { wanted[keeper, default: []].append(layer) }
         }
-        let calls = PeerCalls(dialer: peers.cluster)
+        let calls = PeerClient(dialer: peers.cluster)
         return await withTaskGroup(of: Set<Digest>.self) { group in
             for (keeper, layers) in wanted {
                 group.addTask {

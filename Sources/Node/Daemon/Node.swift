@@ -172,7 +172,7 @@ package final class Node: Sendable {
 
     /// Joins the cluster and serves peers until the task is cancelled or the node was told to leave.
     package func run() async throws {
-        await peers.links.setWaitingMessage { [server] in server.services[$0]?.service.queuedMessage }
+        await peers.links.setQueuedMessage { [server] in server.services[$0]?.service.queuedMessage }
         await peers.links.setHandler { [server] service, peer, stream in
             await server.serve(service, from: peer, stream)
         }
@@ -230,12 +230,12 @@ package final class Node: Sendable {
     /// Takes nodes on this node's links as seeds, beside those that it was given.
     private func discover() async {
         guard let discovery = peers.discovery else { return }
-        await peers.seeds.foundOnLink([])
+        await peers.seeds.setDiscovered([])
         // Anybody on the link can cause a change: there is one look-up at a time.
         let found = NewestValue<[PeerAddress]>()
         jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
             await found.forEach { addresses in
-                await seeds.foundOnLink(addresses)
+                await seeds.setDiscovered(addresses)
                 await cluster.seedsResolved(seeds.lookUp())
             }
         }
@@ -259,7 +259,7 @@ package final class Node: Sendable {
     private func memberChanged(_ change: MemberChange) async {
         let peer = change.member.id
         if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
-        if change.kind != .load, change.kind != .holdings { listeners.put(()) }
+        if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
         await executing.reunion.memberChanged(change)
         await executing.records.invalidations.memberChanged(change)

@@ -20,7 +20,7 @@ struct PeerParts: Sendable {
     let keys: KeyShell
     let stalls: StallMonitor
     let seeds: SeedResolver
-    let discovery: LinkDiscovery?
+    let discovery: MDNSDiscovery?
     /// The members of the last run, and where those of this run are written down.
     let snapshotFile: MemberSnapshotFile
     /// The address that peers use.
@@ -64,7 +64,7 @@ struct PeerParts: Sendable {
             remembered: snapshotFile.load(), random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
         let shell = MembershipShell(
             membership: membership, links: links,
-            surroundings: Self.surroundings(settings, root.path, origin, seeds, jobs), logger: logger)
+            dependencies: Self.dependencies(settings, root.path, origin, seeds, jobs), logger: logger)
         cluster = ClusterShell(selfID: root.selfID, own: membership.own, shell: shell, links: links, logger: logger)
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
 
@@ -75,7 +75,7 @@ struct PeerParts: Sendable {
             exchange: try makeExchange(
                 root.ring.mapKey, max(1, settings.process.startSeconds), 1, CacheMapShell.saved(savedMap)),
             makeExchange: makeExchange,
-            questions: HaveQuestions(
+            queries: KeyQueryBatcher(
                 first: UInt32(truncatingIfNeeded: settings.process.randomSeed), datagramBytesMax: membership.directBytesMax),
             cluster: cluster, jobs: jobs, savePath: savedMap, origin: origin, logger: logger, loadChanged: loadChanged)
         keys = KeyShell(
@@ -84,8 +84,8 @@ struct PeerParts: Sendable {
             mapKeyChanged: { [digests] in await digests.rekey($0) })
         discovery =
             settings.cluster.usesMulticastDNS
-            ? LinkDiscovery(
-                beacon: LinkBeacon(
+            ? MDNSDiscovery(
+                beacon: MDNSResponder(
                     id: root.selfID, addresses: advertised, random: SplitMix64(seed: settings.process.randomSeed ^ root.identity.id)),
                 links: links, logger: logger) : nil
     }
@@ -119,13 +119,13 @@ struct PeerParts: Sendable {
         return metadata
     }
 
-    private static func surroundings(
+    private static func dependencies(
         _ settings: NodeConfiguration, _ root: String, _ origin: ContinuousClock.Instant, _ seeds: SeedResolver, _ jobs: TaskRegistry
-    ) -> MembershipShell.Surroundings {
-        MembershipShell.Surroundings(
+    ) -> MembershipShell.Dependencies {
+        MembershipShell.Dependencies(
             origin: origin, wallClock: settings.process.wallClock,
             lookUpSeeds: { await seeds.lookUp() },
-            takeBootID: {
+            advanceBootID: {
                 try BootID.next(file: root + "/boot", unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
             },
             start: { jobs.start(nil, $0) })

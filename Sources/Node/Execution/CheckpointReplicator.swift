@@ -52,7 +52,7 @@ package final class CheckpointReplicator: Sendable {
     private func begin(_ batch: CheckpointPolicy.Batch?) {
         guard let batch else { return }
         let end = Promise<Void>()
-        last.withLock { $0 = (end, .now + batch.patience) }
+        last.withLock { $0 = (end, .now + batch.timeout) }
         executor.jobs.start { [self] in
             if await !give(batch) { results.withLock { $0.refused(batch) } }
             end.fulfil(())

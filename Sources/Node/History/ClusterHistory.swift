@@ -19,21 +19,21 @@ package final class ClusterHistory: BuildHistory {
     package typealias DocumentReader = @Sendable (Descriptor) async throws -> [UInt8]
 
     /// Waits before the attempts to give a new record's copy away; after the last one `run` does it.
-    static let copyDelays: [Duration] = [.zero, .seconds(2), .seconds(20)]
+    static let replicationBackoff: [Duration] = [.zero, .seconds(2), .seconds(20)]
     /// How long the end of a build waits for the copy of its record, if it does.
-    static let copyPatience = Duration.seconds(2)
+    static let replicationWaitTimeout = Duration.seconds(2)
     /// Between two looks at whether nodes have gone, and records become too old.
-    static let carePeriod = Duration.seconds(30)
+    static let maintenanceInterval = Duration.seconds(30)
     /// Records in a row that nobody takes, after which a look for missing copies ends until the next turn.
     private static let refusalsMax = 10
     /// Blobs of other nodes whose holder is remembered between two parts of a read.
     private static let holdersMax = 256
 
     let store: HistoryStore
-    let peers: HistoryPeers
+    let peers: HistoryClient
     let own: LocalCoordinator
-    private let list: ClusterOutlines
-    private let copyTurns = Mutex(CopyTurns())
+    private let list: ClusterSummaries
+    private let replicaChecks = Mutex(ReplicaCheckSchedule())
     private let readDocument: DocumentReader
     private let jobs: TaskRegistry
     private let logger: Logger
@@ -46,8 +46,8 @@ package final class ClusterHistory: BuildHistory {
     ) {
         self.store = store
         self.own = own
-        peers = HistoryPeers(dialer: dialer, logger: logger)
-        list = ClusterOutlines(store: store, peers: peers)
+        peers = HistoryClient(dialer: dialer, logger: logger)
+        list = ClusterSummaries(store: store, peers: peers)
         self.readDocument = readDocument
         self.jobs = jobs
         self.logger = logger
@@ -75,7 +75,7 @@ package final class ClusterHistory: BuildHistory {
         guard try store.store(entry) else { return }
         jobs.start { [self] in
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
-            await giveAway(entry)
+            await replicateWithRetries(entry)
         }
     }
 
@@ -83,26 +83,26 @@ package final class ClusterHistory: BuildHistory {
         guard try store.store(entry) else { return }
         let tried = Promise<Void>()
         jobs.start { [self] in
-            let isCopied = await copy(entry.reference)
+            let isReplicated = await replicate(entry.reference)
             tried.fulfil(())
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
-            if !isCopied { await giveAway(entry) }
+            if !isReplicated { await replicateWithRetries(entry) }
         }
-        _ = try? await withTimeLimit(Self.copyPatience) { try await tried.value }
+        _ = try? await withTimeLimit(Self.replicationWaitTimeout) { try await tried.value }
     }
 
-    private func giveAway(_ entry: HistoryEntry) async {
-        for delay in Self.copyDelays {
+    private func replicateWithRetries(_ entry: HistoryEntry) async {
+        for delay in Self.replicationBackoff {
             guard (try? await Task.sleep(for: delay)) != nil else { return }
-            if await copy(entry.reference) { return }
+            if await replicate(entry.reference) { return }
         }
-        copyTurns.withLock { $0.missed() }
+        replicaChecks.withLock { $0.missed() }
     }
 
     /// Gives a record to one other node: the same for a reference as long as it lives.
     ///
     /// - Returns: whether that needs no further attempt.
-    private func copy(_ reference: String) async -> Bool {
+    private func replicate(_ reference: String) async -> Bool {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
         let key = Digest.of(reference.utf8)
@@ -111,7 +111,7 @@ package final class ClusterHistory: BuildHistory {
         }
         for peer in candidates.prefix(Self.candidatesMax) {
             do {
-                try await peers.copy(entry, from: store.blobs, to: peer)
+                try await peers.replicate(entry, from: store.blobs, to: peer)
                 return true
             } catch {
                 logger.debug(
@@ -129,29 +129,29 @@ package final class ClusterHistory: BuildHistory {
 
     /// Keeps a second copy of each record as nodes come and go, and drops what gets too old, until it is cancelled.
     package func run() async {
-        while (try? await Task.sleep(for: Self.carePeriod)) != nil {
+        while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
             store.expire()
             let live = Set(peers.dialer.livePeers.map(\.id))
-            guard copyTurns.withLock({ $0.isDue(live) }) else { continue }
-            if await renewCopies() { copyTurns.withLock { $0.done(live) } }
+            guard replicaChecks.withLock({ $0.isDue(live) }) else { continue }
+            if await repairReplicas() { replicaChecks.withLock { $0.done(live) } }
         }
     }
 
     /// Takes note of deletions and pins that this node has missed, and gives away records that no other live node has.
     ///
     /// - Returns: whether each of them has a copy now.
-    package func renewCopies() async -> Bool {
-        let check = CopyCheck(own: store.outlines(), others: await list.ofPeers())
+    package func repairReplicas() async -> Bool {
+        let check = ReplicaCheck(own: store.outlines(), others: await list.ofPeers())
         for entry in await entries(of: check.outdated) {
             // A later build of that name stays where its blobs are.
             _ = try? store.store(entry)
         }
         var (refusals, isComplete) = (0, true)
-        for reference in check.lonely {
+        for reference in check.unreplicated {
             guard refusals < Self.refusalsMax, !Task.isCancelled else { return false }
-            let isCopied = await copy(reference)
-            refusals = isCopied ? 0 : refusals + 1
-            isComplete = isComplete && isCopied
+            let isReplicated = await replicate(reference)
+            refusals = isReplicated ? 0 : refusals + 1
+            isComplete = isComplete && isReplicated
         }
         return isComplete
     }
@@ -162,8 +162,8 @@ package final class ClusterHistory: BuildHistory {
 
     package func entries(of references: [String]) async -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
-        for start in stride(from: 0, to: references.count, by: HistoryPeers.referencesMax) {
-            let some = Array(references[start..<min(references.count, start + HistoryPeers.referencesMax)])
+        for start in stride(from: 0, to: references.count, by: HistoryClient.referencesMax) {
+            let some = Array(references[start..<min(references.count, start + HistoryClient.referencesMax)])
             entries += HistoryMerge.merged(await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }
         return entries

@@ -10,7 +10,7 @@ internal import Tasks
 /// Answers what other nodes ask about the history; only from what is here, so that no question goes in circles.
 package struct HistoryServer: Sendable {
     /// Longest time between two messages of a copy.
-    static let silenceLimit = Duration.seconds(30)
+    static let idleTimeout = Duration.seconds(30)
 
     let store: HistoryStore
     let own: LocalCoordinator
@@ -20,17 +20,17 @@ package struct HistoryServer: Sendable {
     /// - Throws: when the peer sends what no node would, or the disk fails.
     package func serve(_ stream: any PeerStream) async throws {
         var response = HistoryResponse()
-        switch try await stream.receive(HistoryRequest.self, timeout: Self.silenceLimit).request {
+        switch try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout).request {
         case .outlines(let known):
             // Read before the list, so that a concurrent change is sent again next time.
             response.mark = store.mark
             try await stream.send(response)
             return try await send(response.mark == known ? [] : store.outlines(), on: stream)
-        case .entries(let query) where query.references.count <= HistoryPeers.referencesMax:
+        case .entries(let query) where query.references.count <= HistoryClient.referencesMax:
             return try await send(query.references.compactMap(store.entry(of:)), on: stream)
         case .follow(let build): return try await send(logOf: build.reference, created: build.time, on: stream)
-        case .store(let entry): try await take(HistoryEntry(decoding: [UInt8](entry)), from: stream)
-        case .read(let read) where read.offset >= 0 && (0...Int64(HistoryPeers.pieceBytesMax)).contains(read.count):
+        case .store(let entry): try await storeReplica(HistoryEntry(decoding: [UInt8](entry)), from: stream)
+        case .read(let read) where read.offset >= 0 && (0...Int64(HistoryClient.chunkBytesMax)).contains(read.count):
             let digest = try PeerMessage.digest(read.digest)
             // This deletes a corrupt blob, so that the read fails.
             if read.offset == 0 { _ = try await store.blobs.hasIntact(digest) }
@@ -56,8 +56,8 @@ package struct HistoryServer: Sendable {
             defer { group.cancelAll() }
             group.addTask {
                 try await builds.follow(reference, created: created) { log in
-                    for start in stride(from: 0, to: log.count, by: HistoryPeers.pieceBytesMax) {
-                        try await stream.send(Array(log[start...].prefix(HistoryPeers.pieceBytesMax)))
+                    for start in stride(from: 0, to: log.count, by: HistoryClient.chunkBytesMax) {
+                        try await stream.send(Array(log[start...].prefix(HistoryClient.chunkBytesMax)))
                     }
                 }
                 try await stream.send([])
@@ -76,17 +76,17 @@ package struct HistoryServer: Sendable {
     }
 
     private func next(on stream: any PeerStream) async throws -> [UInt8] {
-        let silent = PeerCallError.idle(Self.silenceLimit)
-        let message = try await withTimeLimit(Self.silenceLimit, orThrow: silent) { try await stream.receive() }
+        let silent = PeerCallError.idle(Self.idleTimeout)
+        let message = try await withTimeLimit(Self.idleTimeout, orThrow: silent) { try await stream.receive() }
         guard let message else { throw PeerCallError.ended }
         return message
     }
 
-    private func take(_ entry: HistoryEntry, from stream: any PeerStream) async throws {
+    private func storeReplica(_ entry: HistoryEntry, from stream: any PeerStream) async throws {
         let bytes = entry.blobs.reduce(Int64(0)) { $0.addingReportingOverflow($1.size).partialValue }
         guard entry.completed != nil, !entry.isDeleted,
-            entry.blobs.allSatisfy({ $0.size <= HistoryPeers.copyBytesMax }),
-            (0...HistoryPeers.copyBytesMax).contains(bytes)
+            entry.blobs.allSatisfy({ $0.size <= HistoryClient.replicaBytesMax }),
+            (0...HistoryClient.replicaBytesMax).contains(bytes)
         else { throw PeerCallError.malformed("a build record of \(bytes) bytes that nobody copies") }
         guard try await receive(entry, from: stream) else { return }
         try await BlockingThread.runPooled { [store] in store.secure(entry) }

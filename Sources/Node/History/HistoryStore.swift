@@ -107,7 +107,7 @@ package final class HistoryStore: Sendable {
     }
 
     /// Outside the lock: a reader may end in this call, which takes it.
-    private func tell() {
+    private func notifyReaders() {
         let readers = state.withLock { state in
             state.mark &+= 1
             return Array(state.readers.values)
@@ -122,7 +122,7 @@ package final class HistoryStore: Sendable {
         let use = blobs.lease()
         let replaced = state.withLock { $0.running.updateValue((entry, use), forKey: entry.reference) }
         replaced?.blobs.end()
-        tell()
+        notifyReaders()
     }
 
     /// Stores a record unless there is a later word on its reference; returns whether it was stored.
@@ -151,7 +151,7 @@ package final class HistoryStore: Sendable {
         ended?.blobs.end()
         // Of a record that was not taken, and of others that went while this build kept their blobs.
         removeUnwanted([entry])
-        tell()
+        notifyReaders()
     }
 
     /// Sets whether the record is kept whatever its age; false when there is none.
@@ -192,7 +192,7 @@ package final class HistoryStore: Sendable {
         guard !expired.isEmpty else { return }
         for entry in expired { unlink("\(directory)/\(Self.name(of: entry.reference))") }
         removeUnwanted(expired)
-        tell()
+        notifyReaders()
     }
 
     /// Deletes the blobs of entries that are gone, as far as no other entry has them and nobody writes them just now.

@@ -12,7 +12,7 @@ struct TopCommand: AsyncParsableCommand {
     /// The size of a screen that is no terminal.
     private static let plainSize = (columns: 80, rows: Int.max)
     /// The only picture waits this long for nodes that say nothing.
-    private static let patience = Duration.seconds(3)
+    private static let timeout = Duration.seconds(3)
 
     @OptionGroup var node: NodeOptions
     @Flag(help: "Print the view once and exit, as without a terminal") var once = false
@@ -25,7 +25,7 @@ struct TopCommand: AsyncParsableCommand {
             try await connection.watch { lines in
                 picture.withLock { picture in
                     guard picture.take(lines) else { return true }
-                    guard isLive || picture.isComplete || .now - start > Self.patience else { return true }
+                    guard isLive || picture.isComplete || .now - start > Self.timeout else { return true }
                     let size = Self.size
                     let rows = picture.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
                     // Over the last picture, so that nothing flickers, and an interrupt leaves nothing to restore.

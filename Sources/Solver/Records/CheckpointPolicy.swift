@@ -15,7 +15,7 @@ package struct CheckpointPolicy: Sendable {
         /// The size up to which a result is worth replicating: a tenth of the run time at 1 Gbit/s.
         package var bytesMax: Int64 { Int64(min(seconds, 1e6) * 10e6) }
         /// The time that the coordinator's next step waits for the replication, which then continues in the background.
-        package var patience: Duration { .seconds(min(seconds / 5, 0.5)) }
+        package var timeout: Duration { .seconds(min(seconds / 5, 0.5)) }
     }
 
     /// Less work than this is cheap enough to repeat.

@@ -12,7 +12,7 @@ package actor RepositoryStore {
     /// Longest wait for what another build fetches of the same remote: as long as a server that hangs is waited for.
     ///
     /// Who has waited so long fetches into a repository of its own.
-    static let patience = Duration.seconds(300)
+    static let timeout = Duration.seconds(300)
 
     /// One object of a remote, and how it is brought here.
     struct FetchRequest: Sendable {
@@ -43,14 +43,14 @@ package actor RepositoryStore {
     }
 
     private let root: String
-    private let patience: Duration
+    private let timeout: Duration
     private var uses: [String: Use] = [:]
     private var lastNumber: UInt64 = 0
 
     /// Removes what a crash left half done.
-    init(root: String, patience: Duration = patience) throws {
+    init(root: String, timeout: Duration = timeout) throws {
         self.root = root
-        self.patience = patience
+        self.timeout = timeout
         FileTree.remove(root + "/scratch")
         for name in ["scratch", "repositories"] {
             try FileManager.default.createDirectory(atPath: "\(root)/\(name)", withIntermediateDirectories: true)
@@ -140,7 +140,7 @@ package actor RepositoryStore {
     }
 
     private func expire(_ number: UInt64, _ name: String) async {
-        guard (try? await Task.sleep(for: patience)) != nil else { return }
+        guard (try? await Task.sleep(for: timeout)) != nil else { return }
         removeWaiter(number, name, .timedOut)
     }
 

@@ -136,7 +136,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         guard index > 0 else { throw .seals(fingerprint) }
         let until = Self.graceEnd(graceSeconds, now)
         entries[index].retiredUntil = min(entries[index].retiredUntil ?? until, until)
-        note(entries[index].rank)
+        recordRemoval(entries[index].rank)
         settle(until)
         expire(at: now)
     }
@@ -159,14 +159,14 @@ package struct KeyRing<Key: RingKey>: Sendable {
     }
 
     /// What another member's ring did to this one.
-    enum Lesson {
+    enum MergeResult {
         case changed, known
         /// It names so many removed keys that none would be left here: nothing of it was taken.
         case refused
     }
 
     /// `merge`, and why nothing changed.
-    mutating func learn(_ other: KeyRing, at now: UInt64, graceSeconds: UInt64) -> Lesson {
+    mutating func learn(_ other: KeyRing, at now: UInt64, graceSeconds: UInt64) -> MergeResult {
         guard hasClusterKey, other.hasClusterKey else { return .known }
         let before = self
         // Who has changed keys more often belongs to the older cluster: its map key stays.
@@ -176,14 +176,14 @@ package struct KeyRing<Key: RingKey>: Sendable {
         }
         let until = Self.graceEnd(graceSeconds, now)
         for entry in other.entries { take(entry, until: until, now: now) }
-        for rank in other.removed { note(rank) }
+        for rank in other.removed { recordRemoval(rank) }
         if entries.allSatisfy({ isRemoved($0.fingerprint) }) {
             // What the other one falls back on is gone here: it is needed again.
             for entry in other.installed where !entries.contains(where: { $0.fingerprint == entry.fingerprint }) {
                 entries.append(entry)
             }
         }
-        for entry in entries where isRemoved(entry.fingerprint) { note(entry.rank) }
+        for entry in entries where isRemoved(entry.fingerprint) { recordRemoval(entry.rank) }
         settle(until)
         expire(at: now)
         guard !entries.isEmpty else {
@@ -205,7 +205,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         }
     }
 
-    private mutating func note(_ rank: KeyRank) {
+    private mutating func recordRemoval(_ rank: KeyRank) {
         if let index = removed.firstIndex(where: { $0.fingerprint == rank.fingerprint }) {
             removed[index].generation = max(removed[index].generation, rank.generation)
         } else {

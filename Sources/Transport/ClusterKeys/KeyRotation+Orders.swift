@@ -5,39 +5,39 @@ extension KeyRotation {
     mutating func timer(_ peers: [Peer], _ moment: Moment) {
         guard ring.hasClusterKey else { return }
         var fresh = ring
-        if fresh.expire(at: moment.unixSeconds) { adopt(fresh, .graceOver) }
+        if fresh.expire(at: moment.unixSeconds) { adopt(fresh, .gracePeriodEnded) }
         proceed(peers, moment)
         guard sweepAt <= moment.now else { return }
         sweepAt = moment.now + settings.sweepInterval
         let own = keySet
-        tell(peers.filter { $0.isUp && $0.keySet != own })
-        lookForTheAway(peers.filter { !$0.isUp }.sorted { $0.id < $1.id })
+        pushRing(peers.filter { $0.isUp && $0.keySet != own })
+        dialDeadPeers(peers.filter { !$0.isUp }.sorted { $0.id < $1.id })
     }
 
-    private mutating func tell(_ peers: [Peer]) {
-        for peer in peers where exchanges.count < settings.exchangesAtOnce {
+    private mutating func pushRing(_ peers: [Peer]) {
+        for peer in peers where exchanges.count < settings.concurrentExchangesMax {
             exchange(with: peer.id, at: peer.address, triesLeft: ring.entries.count)
         }
     }
 
     /// Dials members that are down while there is more than one key: with the one that seals alone they hear this node
     /// anyway, if they live.
-    private mutating func lookForTheAway(_ away: [Peer]) {
+    private mutating func dialDeadPeers(_ away: [Peer]) {
         guard ring.entries.count > 1, !away.isEmpty else { return }
-        let start = awayAsked.flatMap { last in away.firstIndex { $0.id > last } } ?? 0
-        for offset in 0..<min(settings.awayAtOnce, away.count) {
+        let start = lastDeadPeerDialed.flatMap { last in away.firstIndex { $0.id > last } } ?? 0
+        for offset in 0..<min(settings.deadPeersPerSweep, away.count) {
             let peer = away[(start + offset) % away.count]
-            awayAsked = peer.id
+            lastDeadPeerDialed = peer.id
             exchange(with: peer.id, at: peer.address, triesLeft: ring.entries.count)
         }
     }
 
     // MARK: Orders
 
-    mutating func begin(_ order: KeyOrder<Key>, _ token: UInt64, _ moment: Moment) {
+    mutating func begin(_ order: KeyCommand<Key>, _ token: UInt64, _ moment: Moment) {
         guard ring.hasClusterKey else { return effects.append(.finish(token: token, .ring(.noKey))) }
         guard command == nil else { return effects.append(.finish(token: token, .busy)) }
-        let deadline = moment.now + settings.agreementLimit
+        let deadline = moment.now + settings.propagationTimeout
         var command = Command(token: token, step: .install, rotation: nil, deadline: deadline)
         switch order {
         case .install(let key): start(command) { ring throws(KeyRingError) in try ring.install(key) }
@@ -80,16 +80,16 @@ extension KeyRotation {
         if pending.isEmpty {
             advance(command, moment)
         } else if command.deadline <= moment.now {
-            finish(.notEverywhere(command.step, members: pending.map(\.name).sorted()))
+            finish(.notPropagated(command.step, members: pending.map(\.name).sorted()))
         } else {
-            tell(pending)
+            pushRing(pending)
         }
     }
 
     private mutating func advance(_ done: Command, _ moment: Moment) {
         guard let rotation = done.rotation, done.step != .remove else { return finish(nil) }
         var next = done
-        next.deadline = moment.now + settings.agreementLimit
+        next.deadline = moment.now + settings.propagationTimeout
         if done.step == .install {
             next.step = .use
             let fresh = rotation.key.fingerprint
@@ -108,7 +108,7 @@ extension KeyRotation {
         }
     }
 
-    private mutating func finish(_ error: KeyOrderError?) {
+    private mutating func finish(_ error: KeyCommandError?) {
         guard let command else { return }
         self.command = nil
         effects.append(.finish(token: command.token, error))

@@ -14,15 +14,15 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         /// How long a removed key opens.
         package var graceSeconds: UInt64
         /// How long members may take to show a step before the operator is told who does not.
-        package var agreementLimit = Duration.seconds(30)
+        package var propagationTimeout = Duration.seconds(30)
         /// Between two looks while an order waits for members.
         package var pollInterval = Duration.milliseconds(100)
         /// Between two looks otherwise.
         package var sweepInterval = Duration.seconds(2)
         /// Members that are spoken to at once.
-        package var exchangesAtOnce = 8
+        package var concurrentExchangesMax = 8
         /// Of those that are down, in one sweep.
-        package var awayAtOnce = 4
+        package var deadPeersPerSweep = 4
 
         package init(graceSeconds: UInt64) { self.graceSeconds = graceSeconds }
     }
@@ -62,15 +62,15 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         /// With all members but this node and those that left.
         case timer([Peer])
         /// A peer seals with another key than this node.
-        case otherKey(PeerID, PeerAddress)
+        case keyMismatch(PeerID, PeerAddress)
         /// A peer tells its ring and waits for this node's.
         case exchangeRequested(token: UInt64, KeyRing<Key>)
         case exchangeAnswered(number: UInt64, KeyRing<Key>)
         /// `wasReached`: something took the connection, but not the key.
         case exchangeFailed(number: UInt64, wasReached: Bool)
-        case ordered(token: UInt64, KeyOrder<Key>)
+        case ordered(token: UInt64, KeyCommand<Key>)
         /// The ring that was to be adopted could not be written down.
-        case notKept
+        case notPersisted
     }
 
     package enum Effect: Sendable {
@@ -82,12 +82,12 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         /// The peer there has this node's ring.
         case agreed(PeerAddress)
         /// The order is over; with nil, all members that are up have it.
-        case finish(token: UInt64, KeyOrderError?)
+        case finish(token: UInt64, KeyCommandError?)
         case wake(at: MonotonicInstant)
     }
 
     package enum Cause: Sendable, Hashable {
-        case graceOver
+        case gracePeriodEnded
         case ordered(KeyStep)
         /// A peer's ring knew more; nil: one that asked.
         case learned(from: PeerID?)
@@ -120,15 +120,15 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     package internal(set) var ring: KeyRing<Key>
     let settings: Settings
     /// What is on disk.
-    var kept: KeyRing<Key>
+    var persisted: KeyRing<Key>
     var command: Command?
     var exchanges: [UInt64: Exchange] = [:]
     var numbers: UInt64 = 0
     var sweepAt = MonotonicInstant.zero
     /// Who was asked last of those that are down.
-    var awayAsked: PeerID?
+    var lastDeadPeerDialed: PeerID?
     /// When a peer was asked last, for its key or its key set alone; of peers lately asked.
-    var askedAt: [PeerID: MonotonicInstant] = [:]
+    var lastRequestAt: [PeerID: MonotonicInstant] = [:]
     var effects: [Effect] = []
     /// Rings exchanged with peers, and those that failed, since the start.
     package private(set) var exchangesDone: UInt64 = 0
@@ -139,7 +139,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     /// `ring` is what the node uses now, and what its root keeps.
     package init(ring: KeyRing<Key>, settings: Settings) {
         self.ring = ring
-        kept = ring
+        persisted = ring
         self.settings = settings
     }
 
@@ -150,14 +150,14 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         effects = []
         switch event {
         case .timer(let peers): timer(peers, moment)
-        case .otherKey(let peer, let address): ask(peer, at: address, moment.now)
+        case .keyMismatch(let peer, let address): requestRing(peer, at: address, moment.now)
         case .exchangeRequested(let token, let theirs):
             learn(theirs, from: nil, moment)
             effects.append(.answer(token: token, ring))
         case .exchangeAnswered(let number, let theirs): answered(number, theirs, moment)
         case .exchangeFailed(let number, let wasReached): failed(number, wasReached: wasReached)
         case .ordered(let token, let order): begin(order, token, moment)
-        case .notKept: giveUp()
+        case .notPersisted: rollBack()
         }
         // A node that has no secret key has nothing to tell.
         if ring.hasClusterKey {
@@ -176,16 +176,16 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     }
 
     /// The shell says at once when it could not keep a ring, so `kept` is the one before until the next event.
-    private mutating func giveUp() {
-        ring = kept
+    private mutating func rollBack() {
+        ring = persisted
         if let command {
-            effects.append(.finish(token: command.token, .notKept))
+            effects.append(.finish(token: command.token, .notPersisted))
             self.command = nil
         }
     }
 
     /// The ring that was adopted last is on disk.
-    package mutating func wasKept() { kept = ring }
+    package mutating func didPersist() { persisted = ring }
 
     private mutating func learn(_ theirs: KeyRing<Key>, from peer: PeerID?, _ moment: Moment) {
         var merged = ring
@@ -198,25 +198,25 @@ package struct KeyRotation<Key: RingKey>: Sendable {
 
     // MARK: Exchanges
 
-    func isAsked(_ peer: PeerID) -> Bool { exchanges.values.contains { $0.peer == peer } }
+    func isExchanging(_ peer: PeerID) -> Bool { exchanges.values.contains { $0.peer == peer } }
 
     mutating func exchange(with peer: PeerID, at address: PeerAddress, triesLeft: Int = 0) {
-        guard ring.hasClusterKey, !isAsked(peer) else { return }
+        guard ring.hasClusterKey, !isExchanging(peer) else { return }
         numbers += 1
         exchanges[numbers] = Exchange(peer: peer, address: address, triesLeft: triesLeft)
         effects.append(.exchange(number: numbers, with: peer, at: address, ring))
     }
 
     /// Exchanges once a sweep at most, whatever a peer's datagrams and links say.
-    private mutating func ask(_ peer: PeerID, at address: PeerAddress, _ now: MonotonicInstant) {
-        if let last = askedAt[peer], now < last + settings.sweepInterval { return }
-        if askedAt.count >= Self.askedMax { askedAt = [:] }
-        askedAt[peer] = now
+    private mutating func requestRing(_ peer: PeerID, at address: PeerAddress, _ now: MonotonicInstant) {
+        if let last = lastRequestAt[peer], now < last + settings.sweepInterval { return }
+        if lastRequestAt.count >= Self.requestsTrackedMax { lastRequestAt = [:] }
+        lastRequestAt[peer] = now
         exchange(with: peer, at: address, triesLeft: ring.entries.count)
     }
 
     /// More peers than a cluster has.
-    private static var askedMax: Int { 16_384 }
+    private static var requestsTrackedMax: Int { 16_384 }
 
     private mutating func answered(_ number: UInt64, _ theirs: KeyRing<Key>, _ moment: Moment) {
         guard let exchange = exchanges.removeValue(forKey: number) else { return }

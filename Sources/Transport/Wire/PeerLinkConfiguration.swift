@@ -13,7 +13,7 @@ package struct PeerLinkConfiguration: Sendable {
     package var keys: ClusterKeyRing
     /// Nodes of clusters with other names do not hear each other, even with one key.
     package var clusterName: String
-    package var times: LinkTimes
+    package var times: LinkTimeouts
     /// Largest UDP payload, sealed, in bytes: what first words to an address are padded to.
     package var packetLimit = 1_200
     /// The key of the ring that a handshake is begun with, when it is not the first.
@@ -33,7 +33,7 @@ package struct PeerLinkConfiguration: Sendable {
 
     package init(
         bind: PeerAddress, identity: NodeIdentity, bootID: UInt64, keys: ClusterKeyRing,
-        clusterName: String = "peerbuild", times: LinkTimes = LinkTimes()
+        clusterName: String = "peerbuild", times: LinkTimeouts = LinkTimeouts()
     ) {
         self.bind = bind
         self.identity = identity

@@ -25,13 +25,13 @@ package actor PeerLinks {
     package nonisolated let datagrams: AsyncStream<ReceivedDatagram>
     private let inbox: AsyncStream<ReceivedDatagram>.Continuation
     /// Peers that seal with another key than this node, seldom enough to act on each.
-    package nonisolated let otherKeys: AsyncStream<OtherKey>
-    private let otherKeyFeed: AsyncStream<OtherKey>.Continuation
+    package nonisolated let keyMismatches: AsyncStream<KeyMismatch>
+    private let keyMismatchFeed: AsyncStream<KeyMismatch>.Continuation
     let datagramPort: DatagramPort
-    let heardKeys: HeardKeys
-    let journal: LinkJournal
+    let peerKeys: PeerKeyTracker
+    let telemetry: LinkTelemetry
     let server: StreamServer
-    let watch = LinkWatch()
+    let watch = LinkKeepalive()
 
     var listener: TCPListener?
     /// Of whoever drives a protocol on this thread.
@@ -46,7 +46,7 @@ package actor PeerLinks {
     var lastLimited: UInt64 = 0
     var table = LinkTable()
     var streams: [UInt64: StreamEntry] = [:]
-    var evidences: [UInt64: EvidenceProbe] = [:]
+    var probes: [UInt64: TCPProbe] = [:]
     private var lastNumber: UInt64 = 0
     private var isStopped = false
 
@@ -61,13 +61,13 @@ package actor PeerLinks {
         own = PeerID(rawValue: configuration.identity.id)
         limiter = configuration.bulkRateMax.map { TokenBucket(rate: $0, now: .now) }
         server = StreamServer(bulkMax: configuration.servedBulkMax)
-        journal = LinkJournal(clusterName: configuration.clusterName, logger: logger)
+        telemetry = LinkTelemetry(clusterName: configuration.clusterName, logger: logger)
         (datagrams, inbox) = AsyncStream.makeStream(
             of: ReceivedDatagram.self, bufferingPolicy: .bufferingNewest(WireLimits.inboxDatagramsMax))
-        (otherKeys, otherKeyFeed) = AsyncStream.makeStream(
-            of: OtherKey.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
-        heardKeys = HeardKeys(notices: otherKeyFeed)
-        datagramPort = try DatagramPort(configuration: configuration, inbox: inbox, keys: heardKeys, journal: journal)
+        (keyMismatches, keyMismatchFeed) = AsyncStream.makeStream(
+            of: KeyMismatch.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
+        peerKeys = PeerKeyTracker(notices: keyMismatchFeed)
+        datagramPort = try DatagramPort(configuration: configuration, inbox: inbox, keys: peerKeys, telemetry: telemetry)
         ownsLoop = lent == nil
         loop = try lent ?? LoopThread()
     }
@@ -84,9 +84,9 @@ package actor PeerLinks {
         do {
             let bound = try bindBoth()
             watch.timer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.watch.tick(in: $0) } }
-            limitTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.allowanceIsBack() } }
-            server.pulseTimer = try LoopTimer(loop: loop) { [weak self] in
-                self?.assumeIsolated { $0.server.pulse(in: $0) }
+            limitTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.resumeAfterRateLimit() } }
+            server.keepaliveTimer = try LoopTimer(loop: loop) { [weak self] in
+                self?.assumeIsolated { $0.server.sendKeepalives(in: $0) }
             }
             return bound
         } catch {
@@ -114,7 +114,7 @@ package actor PeerLinks {
         let wanted = SocketAddress(configuration.bind)
         let freshListener = try TCPListener(loop: loop, address: wanted) { [weak self] connection in
             // The connection travels in a box: a closure cannot hand on what it may not copy.
-            let box = ConnectionBasket(connection)
+            let box = AcceptedConnection(connection)
             self?.assumeIsolated { $0.accepted(box) }
         }
         let bound = try freshListener.localAddress()
@@ -133,7 +133,7 @@ package actor PeerLinks {
         guard !isStopped else { return }
         isStopped = true
         for link in table.all { fail(link, .stopped) }
-        for number in Array(evidences.keys) { endEvidence(number, nil) }
+        for number in Array(probes.keys) { finishProbe(number, nil) }
         listener = nil
         datagramPort.socket = nil
         watch.timer = nil
@@ -141,7 +141,7 @@ package actor PeerLinks {
         datagramPort.handler = nil
         limitTimer = nil
         inbox.finish()
-        otherKeyFeed.finish()
+        keyMismatchFeed.finish()
         for task in server.stop() { await task.value }
         server.handler = nil
         if ownsLoop { await loop.shutDown() }
@@ -149,7 +149,7 @@ package actor PeerLinks {
 
     /// What was sent and received so far.
     package func counters() -> LinkCounters {
-        var counters = journal.counted
+        var counters = telemetry.counted
         for link in table.all { counters.add(link) }
         counters.links = table.peersCount
         counters.openStreams = streams.count
@@ -198,13 +198,13 @@ extension PeerLinks {
     }
 
     /// The peer at `address` has this node's ring: what it was known to seal with says nothing any more.
-    package func keysAgreed(at address: PeerAddress) { heardKeys.dialKeys.agreed(at: address) }
+    package func keyRingMatched(at address: PeerAddress) { peerKeys.dialKeys.agreed(at: address) }
 
     /// The configuration for a handshake with `address`: with the key that is known there, or whose turn it is.
     func handshakeConfiguration(for address: PeerAddress) -> PeerLinkConfiguration {
         var own = configuration
         own.keys.expire(at: Self.unixSeconds)
-        let name = heardKeys.dialKeys.key(for: address, of: own.keys.entries.map(\.fingerprint))
+        let name = peerKeys.dialKeys.key(for: address, of: own.keys.entries.map(\.fingerprint))
         own.dialKey = own.keys.entries.first { $0.fingerprint == name }?.key
         return own
     }

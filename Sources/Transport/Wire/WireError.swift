@@ -29,7 +29,7 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
     /// The reason of a handshake that failed because both ends are one node.
     package static let selfDialed = "it is this node itself"
     /// The beginning of the reason of a handshake that got no answer.
-    package static let silentHandshake = "no handshake within"
+    package static let handshakeTimedOut = "no handshake within"
 
     package var isLinkLost: Bool {
         if case .linkBroken = self { true } else { false }

@@ -74,13 +74,13 @@ package enum WireLimits {
     /// Peers whose newest boot id is known; with more, those without a link are forgotten.
     static let bootsMax = 16_384
     /// Datagrams of earlier boots may be replays: so seldom is one of them answered at most.
-    static let staleAnswerInterval = Duration.seconds(1)
+    static let staleReplyInterval = Duration.seconds(1)
     /// A pending handshake gives way to a new one after this, when too many are pending.
-    static let patienceWithStrangers = Duration.milliseconds(500)
+    static let pendingHandshakeGracePeriod = Duration.milliseconds(500)
 }
 
 /// Time limits of links; tests use shorter ones.
-package struct LinkTimes: Sendable, Hashable {
+package struct LinkTimeouts: Sendable, Hashable {
     /// From the connection's start until both sides have proved themselves.
     package var handshake: Duration = .seconds(5)
     /// A link without streams is closed after this.
@@ -90,7 +90,7 @@ package struct LinkTimes: Sendable, Hashable {
     /// A link that heard nothing for this long, and has asked, is broken.
     package var silence: Duration = .seconds(15)
     /// A stream that waits to be served is told so this often: several times in what a puller takes for silence.
-    package var waitingPulse: Duration = .seconds(1)
+    package var queuedKeepaliveInterval: Duration = .seconds(1)
 
     package init() {}
 

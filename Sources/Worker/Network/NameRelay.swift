@@ -52,7 +52,7 @@ final class NameRelay: Sendable {
         /// More questions at once than that push the oldest out.
         private static let questionsMax = 256
         /// Longer than a client waits (RES_TIMEOUT, 5 s).
-        private static let patience = Duration.seconds(10)
+        private static let timeout = Duration.seconds(10)
         private static let messageBytesMax = 65_537
 
         let server: String
@@ -116,7 +116,7 @@ final class NameRelay: Sendable {
             guard count > 0, let server = try? NetworkSocket.open(server, port, SOCK_DGRAM, .connect),
                 send(server.number, buffer, count, 0) == count
             else { return }
-            questions.append(Question(requester: .address(requester), server: server, end: now + Self.patience))
+            questions.append(Question(requester: .address(requester), server: server, end: now + Self.timeout))
         }
 
         private mutating func takeConnection(_ now: ContinuousClock.Instant) {
@@ -124,7 +124,7 @@ final class NameRelay: Sendable {
             let requester = FileDescriptor(number)
             _ = fcntl(number, F_SETFL, O_NONBLOCK)
             guard let server = try? NetworkSocket.open(server, port, SOCK_STREAM, .connect) else { return }
-            questions.append(Question(requester: .connection(requester), server: server, end: now + Self.patience))
+            questions.append(Question(requester: .connection(requester), server: server, end: now + Self.timeout))
         }
     }
 }

@@ -27,9 +27,9 @@ package struct QueueChecker: Sendable {
             check("probes", kept.probes, 2 * kept.members + 8)
             check("probes for others", kept.relayedProbes, Membership.relayedProbesMax)
             check("exchanges", kept.exchanges, 16)
-            check("news of members", kept.membershipNews, 2 * kept.members)
-            check("news of load", kept.loadNews, kept.members)
-            check("user records", kept.userNews, Membership.userNewsMax)
+            check("news of members", kept.membershipBroadcasts, 2 * kept.members)
+            check("news of load", kept.loadBroadcasts, kept.members)
+            check("user records", kept.userBroadcasts, Membership.userBroadcastsMax)
             let before = sent.indices.contains(index) ? sent[index] : 0
             let bytes = node.bytesSent - before
             let budget = 3 * cluster.configuration.bytesPerSecond + Self.probeBytesPerMember * kept.members

@@ -4,7 +4,7 @@ internal import Gossip
 // How events reach the nodes and effects the network.
 extension ClusterSimulation {
     mutating func membership(
-        of index: Int, as identity: Int, boot: UInt64, remembered: [MemberSnapshot], census: MemberCensus? = nil
+        of index: Int, as identity: Int, boot: UInt64, remembered: [MemberSnapshot], sharedTable: SharedMemberTable? = nil
     ) throws(GossipConfigurationError) -> Membership {
         var settings = configuration
         // Clocks of a cluster agree to about 100 ms.
@@ -12,7 +12,7 @@ extension ClusterSimulation {
         return try Membership(
             configuration: settings, id: Self.id(of: identity), bootID: boot,
             metadata: Self.metadata(of: index),
-            remembered: remembered, census: census, random: SplitMix64(seed: random.next()),
+            remembered: remembered, sharedTable: sharedTable, random: SplitMix64(seed: random.next()),
             now: nodes.indices.contains(index) ? nodes[index].clock[now] : now)
     }
 
@@ -98,10 +98,10 @@ extension ClusterSimulation {
         case .deliverDirect(let bytes, let peer): callUp(index, .direct(bytes, from: peer))
         case .answerExchange(let token, let bytes): answer(token, bytes, by: index)
         case .report(let change):
-            if change.kind != .load, change.kind != .holdings { callUp(index, .changed(change)) }
+            if change.kind != .load, change.kind != .cacheSummary { callUp(index, .changed(change)) }
             observe(change, by: index)
         case .notice(let notice): note(notice, of: index)
-        case .bootWanted(let above): renewBoot(of: index, above: above)
+        case .bootIDNeeded(let above): renewBoot(of: index, above: above)
         case .deliver(let bytes, let peer):
             if keepsUpcalls {
                 callUp(index, .delivered(bytes, from: peer))
@@ -117,16 +117,16 @@ extension ClusterSimulation {
 
     private mutating func note(_ notice: GossipNotice, of index: Int) {
         nodes[index].notices.append(notice)
-        if case .identityGivenUp = notice {
+        if case .identityRelinquished = notice {
             nodes[index].isRunning = false
             nodes[index].hasGivenUp = true
         }
     }
 
     private mutating func renewBoot(of index: Int, above: UInt64) {
-        nodes[index].boots = max(takeBoot(of: nodes[index].identity), above + 1)
+        nodes[index].boots = max(advanceBootID(of: nodes[index].identity), above + 1)
         nodes[index].renewals += 1
-        handle(.bootTaken(nodes[index].boots), by: index)
+        handle(.bootIDAdvanced(nodes[index].boots), by: index)
     }
 
     mutating func callUp(_ node: Int, _ kind: Upcall.Kind) {
@@ -158,7 +158,7 @@ extension ClusterSimulation {
     }
 
     mutating func observe(_ change: MemberChange, by index: Int) {
-        guard change.kind != .load, change.kind != .holdings, change.kind != .condition else { return }
+        guard change.kind != .load, change.kind != .cacheSummary, change.kind != .condition else { return }
         changedAt = now
         let observation = Observation(at: now, observer: index, change: change)
         if keepsObservations { observations.append(observation) }

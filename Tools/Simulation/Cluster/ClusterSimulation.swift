@@ -162,12 +162,12 @@ package struct ClusterSimulation: Sendable {
 
     /// Starts all nodes in a cluster that has formed: each knows all.
     package mutating func startFormed(_ count: Int) throws(GossipConfigurationError) {
-        let census = MemberCensus(
+        let sharedTable = SharedMemberTable(
             (0..<count).map { (id: Self.id(of: $0), bootID: 1, metadata: Self.metadata(of: $0)) }, at: now)
         for index in 0..<count {
             nodes.append(
                 Node(
-                    membership: try membership(of: index, as: index, boot: 1, remembered: [], census: census), boots: 1,
+                    membership: try membership(of: index, as: index, boot: 1, remembered: [], sharedTable: sharedTable), boots: 1,
                     startedAt: now, identity: index))
             startKeys(of: index)
             nodes[index].seeds = [Self.address(of: index == 0 ? 1 : 0)]
@@ -200,7 +200,7 @@ package struct ClusterSimulation: Sendable {
     package mutating func startClone(of original: Int, hasSameBoot: Bool) throws(GossipConfigurationError) -> Int {
         let index = nodes.count
         let identity = nodes[original].identity
-        let boot = hasSameBoot ? nodes[original].boots : takeBoot(of: identity)
+        let boot = hasSameBoot ? nodes[original].boots : advanceBootID(of: identity)
         let snapshot = nodes[original].snapshot
         nodes.append(
             Node(
@@ -215,7 +215,7 @@ package struct ClusterSimulation: Sendable {
     /// The next boot id of an identity.
     ///
     /// Its time and random bits make it differ from those that copies took.
-    func takeBoot(of identity: Int) -> UInt64 {
+    func advanceBootID(of identity: Int) -> UInt64 {
         nodes.filter { $0.identity == identity }.reduce(0) { max($0, $1.boots) } + 1
     }
 
@@ -223,7 +223,7 @@ package struct ClusterSimulation: Sendable {
     package mutating func restart(
         _ index: Int, seeds: [Int], withSnapshot: Bool = true
     ) throws(GossipConfigurationError) {
-        let boot = takeBoot(of: nodes[index].identity)
+        let boot = advanceBootID(of: nodes[index].identity)
         let snapshot = withSnapshot ? nodes[index].snapshot : []
         nodes[index].membership = try membership(
             of: index, as: nodes[index].identity, boot: boot, remembered: snapshot)

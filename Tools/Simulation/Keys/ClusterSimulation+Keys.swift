@@ -107,7 +107,7 @@ extension ClusterSimulation {
         case .answer(let token, let ring): keyAnswers[token] = ring
         case .adopt(let ring, _):
             nodes[index].keys?.kept = ring
-            nodes[index].keys?.rotation.wasKept()
+            nodes[index].keys?.rotation.didPersist()
         case .agreed(let address): nodes[index].keys?.dial.agreed(at: address)
         case .finish(_, let error): nodes[index].keys?.finished.append(error)
         case .wake(let instant):
@@ -157,7 +157,7 @@ extension ClusterSimulation {
         guard let sealing = sealingKey(of: index), key != sealing else { return }
         nodes[index].keys?.dial.heard(key, at: Self.address(of: other), sealing: sealing)
         planKeys(
-            .event(.otherKey(Self.id(of: nodes[other].identity), Self.address(of: other))), of: index, at: now)
+            .event(.keyMismatch(Self.id(of: nodes[other].identity), Self.address(of: other))), of: index, at: now)
     }
 
     /// A link's handshake, with the key that the dialer takes for this address; both may find that the other one seals

@@ -17,7 +17,7 @@ package struct SimulatedKeys: Sendable {
     /// What its disk has.
     package internal(set) var kept: KeyRing<SimulatedKey>
     /// How the orders given to it ended.
-    package internal(set) var finished: [KeyOrderError?] = []
+    package internal(set) var finished: [KeyCommandError?] = []
     /// Counts the wakes, so that one that was replaced is told apart.
     var wakes: UInt64 = 0
 

@@ -29,7 +29,7 @@ package struct GossipScenario: Sendable {
     package var configuration = GossipConfiguration()
 
     /// What is waited for at most, in periods.
-    private static let patience = 120.0
+    private static let timeoutPeriods = 120.0
 
     package init() {}
 
@@ -75,9 +75,9 @@ package struct GossipScenario: Sendable {
                 cluster.run(for: max(.zero, began + start - cluster.now))
                 _ = try cluster.start(seeds: cluster.nodes.isEmpty ? [] : [0])
             }
-            guard cluster.run(within: period * Self.patience, every: step, until: { ConvergenceChecker().holds($0) })
+            guard cluster.run(within: period * Self.timeoutPeriods, every: step, until: { ConvergenceChecker().holds($0) })
             else {
-                outcome.violations.append("bootstrap: not one cluster after \(Self.patience) periods")
+                outcome.violations.append("bootstrap: not one cluster after \(Self.timeoutPeriods) periods")
                 return
             }
             outcome.bootstrapPeriods = periods(since: began, cluster)
@@ -108,14 +108,14 @@ package struct GossipScenario: Sendable {
     private func join(_ cluster: inout ClusterSimulation, _ outcome: inout Outcome) throws(GossipConfigurationError) {
         let began = cluster.now
         let fresh = try cluster.start(seeds: [0])
-        let isKnown = cluster.run(within: period * Self.patience, every: step) { cluster in
+        let isKnown = cluster.run(within: period * Self.timeoutPeriods, every: step) { cluster in
             cluster.nodes[fresh].membership.upCount == nodes + 1
                 && cluster.running.allSatisfy { cluster.state(of: fresh, seenBy: $0) == .alive }
         }
         if isKnown {
             outcome.joinPeriods = periods(since: began, cluster)
         } else {
-            outcome.violations.append("join: n\(fresh) is not known by all after \(Self.patience) periods")
+            outcome.violations.append("join: n\(fresh) is not known by all after \(Self.timeoutPeriods) periods")
         }
         cluster.run(for: period * 3)
     }
@@ -137,7 +137,7 @@ package struct GossipScenario: Sendable {
             guard !down.isEmpty else { return }
             left -= down.count
             let began = cluster.now
-            let isKnown = cluster.run(within: period * Self.patience, every: step) { cluster in
+            let isKnown = cluster.run(within: period * Self.timeoutPeriods, every: step) { cluster in
                 down.allSatisfy { victim in
                     cluster.running.allSatisfy { cluster.state(of: victim, seenBy: $0) == .dead }
                 }
@@ -157,10 +157,10 @@ package struct GossipScenario: Sendable {
         cluster.run(for: period * Double(partitionPeriods))
         cluster.network.heal()
         let began = cluster.now
-        if cluster.run(within: period * Self.patience, every: step, until: { ConvergenceChecker().holds($0) }) {
+        if cluster.run(within: period * Self.timeoutPeriods, every: step, until: { ConvergenceChecker().holds($0) }) {
             outcome.healPeriods = periods(since: began, cluster)
         } else {
-            outcome.violations.append("heal: the halves are not one cluster after \(Self.patience) periods")
+            outcome.violations.append("heal: the halves are not one cluster after \(Self.timeoutPeriods) periods")
         }
     }
 

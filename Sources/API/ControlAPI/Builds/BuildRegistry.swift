@@ -7,9 +7,9 @@ internal import Synchronization
 /// before `Solve` waits for it here.
 final class BuildRegistry: Sendable {
     /// How long a gateway call waits for its build.
-    static let gatewayPatience = Duration.seconds(3)
+    static let gatewayTimeout = Duration.seconds(3)
     /// How long `Status` waits for its build.
-    static let statusPatience = Duration.seconds(6)
+    static let statusTimeout = Duration.seconds(6)
     /// How long `Status` waits before it takes its build for an old one, which has a record.
     static let solveDelay = Duration.milliseconds(500)
     /// How long a finished build can still be asked for its status.
@@ -55,8 +55,8 @@ final class BuildRegistry: Sendable {
     /// The build of that reference, waiting for it for a while.
     ///
     /// - Throws: `NotFound` in BuildKit's words when no `Solve` came.
-    func build(_ reference: String, within patience: Duration) async throws -> ActiveBuild {
-        guard let build = try await builds.value(named: reference, within: patience) else {
+    func build(_ reference: String, within timeout: Duration) async throws -> ActiveBuild {
+        guard let build = try await builds.value(named: reference, within: timeout) else {
             throw RPCError(code: .notFound, message: "no such job \(reference)")
         }
         return build

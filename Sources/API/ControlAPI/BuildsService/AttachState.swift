@@ -5,9 +5,9 @@
 /// homes that both lead the build, that is the one with the client.
 package struct AttachState: Sendable {
     /// How long a build that has lost its home may take to show at another one: more than a client waits for a silent node.
-    package static let movingPatience = Duration.seconds(45)
+    package static let failoverTimeout = Duration.seconds(45)
     /// How long a build that nobody knows is looked for; its client may be about to begin it.
-    package static let unknownPatience = Duration.seconds(3)
+    package static let unknownBuildTimeout = Duration.seconds(3)
 
     /// The history's latest word on the build; times of creation name its homes.
     package enum Sight: Hashable, Sendable {
@@ -60,7 +60,7 @@ package struct AttachState: Sendable {
             return .end(showsLog: created != shown)
         case .interrupted(let created, let ago) where isCurrent(created):
             wasRunning = true
-            let step = ago < Self.movingPatience ? wait(now) : .lost
+            let step = ago < Self.failoverTimeout ? wait(now) : .lost
             return step == .lost ? .end(showsLog: created != shown) : step
         default:
             return wait(now)
@@ -78,7 +78,7 @@ package struct AttachState: Sendable {
             waitingSince = now
             return wasRunning ? .announceLoss : .wait
         }
-        guard now - since >= (wasRunning ? Self.movingPatience : Self.unknownPatience) else { return .wait }
+        guard now - since >= (wasRunning ? Self.failoverTimeout : Self.unknownBuildTimeout) else { return .wait }
         return wasRunning ? .lost : .unknown
     }
 }

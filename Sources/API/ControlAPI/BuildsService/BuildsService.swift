@@ -11,7 +11,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     /// Between two looks at a build that has no home, or is being cancelled.
     private static let lookPeriod = Duration.milliseconds(250)
     /// How long a cancelled build may take to end.
-    private static let endingPatience = Duration.seconds(30)
+    private static let completionTimeout = Duration.seconds(30)
     /// Running builds that an error names.
     private static let namedMax = 10
     /// Logs that break off before the user hears of it; a home that dies or a build that has just ended causes one.
@@ -103,7 +103,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 }
                 switch course.next(sight, now: .now - start) {
                 case .follow:
-                    guard .now - start < AttachState.movingPatience + Self.endingPatience else {
+                    guard .now - start < AttachState.failoverTimeout + Self.completionTimeout else {
                         throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) still runs; try again")
                     }
                     // Each time: the build may have moved, and its earlier home may be back.
@@ -190,7 +190,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     private static func loss(of reference: String) -> String {
-        "the home of build \(reference) is gone; waiting \(AttachState.movingPatience.components.seconds) s at most "
+        "the home of build \(reference) is gone; waiting \(AttachState.failoverTimeout.components.seconds) s at most "
             + "for its client to go on at another node"
     }
 

@@ -31,7 +31,7 @@ final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
     }
 
     /// The value of that name; nil when it did not come in time.
-    func value(named name: String, within patience: Duration) async throws -> Value? {
+    func value(named name: String, within timeout: Duration) async throws -> Value? {
         let (present, promise) = state.withLock { state -> (Value?, Promise<Value>) in
             if let value = state.present[name] { return (value, Promise()) }
             var entry = state.awaited[name] ?? (Promise(), 0)
@@ -41,7 +41,7 @@ final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
         }
         if let present { return present }
         defer { stopWaiting(for: name, promise) }
-        return try await withTimeLimit(patience) { try await promise.value }
+        return try await withTimeLimit(timeout) { try await promise.value }
     }
 
     private func stopWaiting(for name: String, _ promise: Promise<Value>) {

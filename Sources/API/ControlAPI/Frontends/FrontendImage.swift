@@ -11,7 +11,7 @@ internal import Synchronization
 /// It runs like a step of the build, confined as one, and can do no more than the client could.
 struct FrontendImage: Sendable {
     /// How long a frontend may take to end after it has given its result.
-    private static let partingPatience = Duration.seconds(10)
+    private static let shutdownTimeout = Duration.seconds(10)
     private static let kill: Int32 = 9
 
     let name: String
@@ -120,7 +120,7 @@ struct FrontendImage: Sendable {
             group.addTask { try? await server.serve() }
             group.addTask {
                 guard (try? await own.givenBack) != nil else { return }
-                try? await Task.sleep(for: Self.partingPatience)
+                try? await Task.sleep(for: Self.shutdownTimeout)
                 process.signal(Self.kill)
             }
             let end = await process.end()

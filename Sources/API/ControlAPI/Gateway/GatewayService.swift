@@ -125,7 +125,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
                 message: "no buildid found in context: the header buildkit-controlapi-buildid is missing")
         }
         return try await cancelledByClient(context, shutdown) {
-            try await builds.build(reference, within: BuildRegistry.gatewayPatience)
+            try await builds.build(reference, within: BuildRegistry.gatewayTimeout)
         }
     }
 }

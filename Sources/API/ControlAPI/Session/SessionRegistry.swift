@@ -4,7 +4,7 @@ internal import Interfaces
 /// The open session tunnels of this node by the id that the client chose.
 final class SessionRegistry: Sendable {
     /// How long a build waits for the session that it names.
-    static let patience = Duration.seconds(5)
+    static let timeout = Duration.seconds(5)
 
     private let sessions = AwaitableRegistry<TunneledSession>()
 
@@ -22,6 +22,6 @@ final class SessionRegistry: Sendable {
 
     /// The session of that id, waiting for it for a while; nil when it is not open.
     func open(_ id: String) async throws -> (any ClientSession)? {
-        try await sessions.value(named: id, within: Self.patience)
+        try await sessions.value(named: id, within: Self.timeout)
     }
 }

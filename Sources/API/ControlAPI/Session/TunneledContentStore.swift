@@ -47,8 +47,8 @@ struct TunneledContentStore: SessionContentStore {
                 $0.digest = digest.description
                 $0.offset = offset
             }
-            let patience = TunneledSession.filesPatience
-            let isRead: Void? = try await withSilenceLimit(patience) { heard in
+            let timeout = TunneledSession.filesTimeout
+            let isRead: Void? = try await withSilenceLimit(timeout) { heard in
                 try await session.callStreaming(Content.Method.Read.descriptor, request, metadata: metadata) {
                     (answer: Containerd_Services_Content_V1_ReadContentResponse) in
                     heard()
@@ -57,7 +57,7 @@ struct TunneledContentStore: SessionContentStore {
                 }
             }
             guard isRead != nil else {
-                throw SessionError.late("the blob \(digest)", seconds: patience.components.seconds)
+                throw SessionError.late("the blob \(digest)", seconds: timeout.components.seconds)
             }
         } catch {
             throw session.meaning(of: error)

@@ -21,7 +21,7 @@ extension TunneledSession {
             root: directory, comparison: request.comparison == .none ? .none : comparison,
             wanted: request.wholePatterns, isPrivate: true)
         do {
-            let received = try await withSilenceLimit(Self.filesPatience) { [transport] heard in
+            let received = try await withSilenceLimit(Self.filesTimeout) { [transport] heard in
                 try await transport.withBulkCall(
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
                 ) { call in
@@ -39,7 +39,7 @@ extension TunneledSession {
             }
             guard let outcome = received else {
                 throw SessionError.late(
-                    "the directory \(request.name)", seconds: Self.filesPatience.components.seconds)
+                    "the directory \(request.name)", seconds: Self.filesTimeout.components.seconds)
             }
             guard !outcome.isOtherTree else {
                 var whole = request

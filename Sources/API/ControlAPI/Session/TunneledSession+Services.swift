@@ -14,8 +14,8 @@ extension TunneledSession {
     ) async throws -> Response {
         guard
             let answer: Response = try await withTimeLimit(
-                Self.answerPatience, { try await self.call(method, request) })
-        else { throw SessionError.late(what, seconds: Self.answerPatience.components.seconds) }
+                Self.responseTimeout, { try await self.call(method, request) })
+        else { throw SessionError.late(what, seconds: Self.responseTimeout.components.seconds) }
         return answer
     }
 

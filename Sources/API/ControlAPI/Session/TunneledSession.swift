@@ -10,9 +10,9 @@ final class TunneledSession: ClientSession {
     /// BuildKit's bound for a secret, in bytes.
     static let secretBytesMax = 500 << 10
     /// How long a client may take to answer for a secret, a login or an agent; it may ask a helper program or a person.
-    static let answerPatience = Duration.seconds(60)
+    static let responseTimeout = Duration.seconds(60)
     /// How long a client that sends files may say nothing; it may walk through much that it leaves out.
-    static let filesPatience = Duration.seconds(300)
+    static let filesTimeout = Duration.seconds(300)
 
     let id: String
     let sharedKey: String

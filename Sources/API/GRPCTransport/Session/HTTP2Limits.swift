@@ -27,9 +27,9 @@ package struct HTTP2Limits: Sendable {
     package var idleTimeout: Duration?
 
     /// Seconds are long enough for a handshake over a bad line, short enough that silent connections don't pile up.
-    static let openingPatience = Duration.seconds(20)
+    static let handshakeTimeout = Duration.seconds(20)
     /// How long a peer that broke the protocol may take to read why its connection ends.
-    static let partingPatience = Duration.seconds(1)
+    static let shutdownTimeout = Duration.seconds(1)
     /// Frames of one header list, beside the first: as many as `headerBytesMax` takes at 16 KiB each.
     static let continuationsMax = 64
     /// Bytes that are taken from a session for one write.

@@ -28,7 +28,7 @@ extension HTTP2Connection {
                     while let bytes = try await channel.read() {
                         guard bytes.withUnsafeBytes({ self.receive($0) }) else {
                             // Time to send and read the reason.
-                            try await Task.sleep(for: HTTP2Limits.partingPatience)
+                            try await Task.sleep(for: HTTP2Limits.shutdownTimeout)
                             break
                         }
                     }
@@ -43,7 +43,7 @@ extension HTTP2Connection {
             }
             if role == .server {
                 group.addTask {
-                    try? await Task.sleep(for: HTTP2Limits.openingPatience)
+                    try? await Task.sleep(for: HTTP2Limits.handshakeTimeout)
                     return .watching
                 }
             }

@@ -154,7 +154,7 @@ package final class HTTP2ServerTransport: ServerTransport {
 
     private func shakeHands(_ channel: TLSChannel<Socket>, with client: String) async -> Bool {
         do {
-            try await withTimeLimit(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
+            try await withTimeLimit(HTTP2Limits.handshakeTimeout, orThrow: TLSError(reason: "timeout")) {
                 try await channel.shakeHands()
             }
             return true
@@ -173,7 +173,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         while (try? await Task.sleep(for: max(.zero, timeout - activity.idleTime))) != nil {
             guard activity.idleTime >= timeout else { continue }
             connection.beginShutdown()
-            try? await Task.sleep(for: HTTP2Limits.partingPatience)
+            try? await Task.sleep(for: HTTP2Limits.shutdownTimeout)
             if activity.idleTime >= timeout { return socket.close() }
         }
     }

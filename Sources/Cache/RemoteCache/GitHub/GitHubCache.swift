@@ -5,7 +5,7 @@ internal import Registry
 /// A cache in GitHub's cache service: an entry for each blob, and a numbered one for each version of the config.
 struct GitHubCache: CacheReader, CacheWriter {
     /// How long another writer of the same config is waited for before its number is passed over.
-    private static let writerPatience: Duration = .seconds(15)
+    private static let writerTimeout: Duration = .seconds(15)
     private static let writerDelay: Duration = .seconds(2)
     /// Numbers that are passed over.
     private static let numbersMax = 100
@@ -76,7 +76,7 @@ struct GitHubCache: CacheReader, CacheWriter {
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {
         let text = try AnnotatedCache.text(of: config, blobs: blobs)
         let key = Self.configKey(service.place.scope, branch: token.writableScope)
-        let deadline = ContinuousClock.now + Self.writerPatience
+        let deadline = ContinuousClock.now + Self.writerTimeout
         var number = 0
         for _ in 0..<Self.numbersMax {
             if let newest = try await service.entry(key) {

@@ -9,7 +9,7 @@ internal import Wire
 /// Drives the cache map: records and datagrams of gossip, streams and a timer in, effects out.
 package actor CacheMapShell {
     /// What this node says when it is asked for exact keys.
-    package typealias Answerer = @Sendable (HoldingQuery) async -> HaveAnswer
+    package typealias QueryHandler = @Sendable (HoldingQuery) async -> HaveAnswer
 
     /// Makes the exchange of this node: from the map key, the epoch, the cluster's size and where the last run stood.
     package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
@@ -21,7 +21,7 @@ package actor CacheMapShell {
         case root(UInt32)
     }
 
-    private static let fetchLimit = Duration.seconds(60)
+    private static let fetchTimeout = Duration.seconds(60)
     private static let timer = "cache-map-timer"
     /// Messages on their way to the membership, which takes them within milliseconds.
     private static let outgoingMax = 16_384
@@ -31,26 +31,26 @@ package actor CacheMapShell {
     /// Members that are up, with their boots: what an exchange under another key has to be told.
     private var live: [PeerID: UInt64] = [:]
     private var clusterSize = 1
-    private var questions: HaveQuestions
+    private var queries: KeyQueryBatcher
     private let cluster: ClusterShell
     private let jobs: TaskRegistry
     private let savePath: String
     private let logger: Logger
     private let origin: ContinuousClock.Instant
     private let loadChanged: @Sendable () async -> Void
-    private var answerer: Answerer?
+    private var queryHandler: QueryHandler?
     private var warnings = RateLimitedLog<String>()
     private let (outgoing, outgoingFeed) = AsyncStream.makeStream(
         of: Outgoing.self, bufferingPolicy: .bufferingOldest(outgoingMax))
 
     package init(
-        exchange: MapExchange, makeExchange: @escaping ExchangeMaker, questions: HaveQuestions, cluster: ClusterShell,
+        exchange: MapExchange, makeExchange: @escaping ExchangeMaker, queries: KeyQueryBatcher, cluster: ClusterShell,
         jobs: TaskRegistry, savePath: String,
         origin: ContinuousClock.Instant, logger: Logger, loadChanged: @escaping @Sendable () async -> Void
     ) {
         self.exchange = exchange
         self.makeExchange = makeExchange
-        self.questions = questions
+        self.queries = queries
         self.cluster = cluster
         self.jobs = jobs
         self.savePath = savePath
@@ -62,8 +62,8 @@ package actor CacheMapShell {
     private var now: MonotonicInstant { MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds) }
 
     /// Starts what goes on until the jobs are stopped; `answerer` is asked by peers.
-    package func start(_ answerer: @escaping Answerer) {
-        self.answerer = answerer
+    package func start(_ queryHandler: @escaping QueryHandler) {
+        self.queryHandler = queryHandler
         outgoingFeed.yield(.root(exchange.mapRoot))
         jobs.start { [outgoing, cluster] in
             for await item in outgoing {
@@ -90,9 +90,9 @@ package actor CacheMapShell {
     /// lately is not found here yet.
     package func digestsBehind(_ members: [Member]) -> Int {
         members.count { member in
-            guard member.isUp, member.id != cluster.selfID, member.holdings.cacheKeys > 0 else { return false }
+            guard member.isUp, member.id != cluster.selfID, member.cacheSummary.cacheKeys > 0 else { return false }
             guard let known = exchange.digests.position(of: member.id) else { return true }
-            return (known.epoch, known.sequence) < (member.holdings.mapEpoch, member.holdings.mapSequence)
+            return (known.epoch, known.sequence) < (member.cacheSummary.mapEpoch, member.cacheSummary.mapSequence)
         }
     }
 
@@ -119,10 +119,10 @@ package actor CacheMapShell {
 
     /// Notes that results which this node holds were used now; returns at once.
     package nonisolated func used(_ entries: [MapEntry]) {
-        jobs.start { await self.noteUse(entries) }
+        jobs.start { await self.recordUse(entries) }
     }
 
-    private func noteUse(_ entries: [MapEntry]) { handle(.used(entries)) }
+    private func recordUse(_ entries: [MapEntry]) { handle(.used(entries)) }
 
     /// Takes keys back, a protocol period or more before their records are deleted.
     package func remove(_ keys: [CacheKey]) async {
@@ -193,19 +193,19 @@ package actor CacheMapShell {
     // MARK: Exact questions
 
     /// The exact word of `peer` on a key, by a datagram that many questions share; nil when none came in time.
-    package func ask(_ key: CacheKey, at peer: PeerID) async -> HaveQuestions.Answer? {
+    package func ask(_ key: CacheKey, at peer: PeerID) async -> KeyQueryBatcher.Answer? {
         await withCheckedContinuation { continuation in
-            guard questions.add(key, peer, continuation) else { return }
+            guard queries.add(key, peer, continuation) else { return }
             // The solver asks for many keys in one turn: they go together.
             jobs.start {
                 await Task.yield()
-                await self.sendQuestions(to: peer)
+                await self.sendQueries(to: peer)
             }
         }
     }
 
-    private func sendQuestions(to peer: PeerID) {
-        perform(questions.send(to: peer, at: now))
+    private func sendQueries(to peer: PeerID) {
+        perform(queries.send(to: peer, at: now))
     }
 
     private func perform(_ effects: [HaveExchange.Effect]) {
@@ -215,9 +215,9 @@ package actor CacheMapShell {
                 outgoingFeed.yield(.direct(DigestMessage.have(request).encoded(), peer))
                 wakeForAnswer()
             case .answered(let id, let answer, let peer):
-                let (confirmed, denied) = questions.finish(id, answer)
+                let (confirmed, denied) = queries.finish(id, answer)
                 handle(.answered(peer, confirmed: confirmed, denied: denied))
-            case .unanswered(let id, _): questions.giveUp(id)
+            case .unanswered(let id, _): queries.giveUp(id)
             }
         }
     }
@@ -229,16 +229,16 @@ package actor CacheMapShell {
             } catch {
                 // The node stops: who waits is answered all the same.
             }
-            await self.expireQuestions()
+            await self.expireQueries()
         }
     }
 
-    private func expireQuestions() { perform(questions.expire(at: now)) }
+    private func expireQueries() { perform(queries.expire(at: now)) }
 
     private func answer(_ request: HoldingQuery, to peer: PeerID) {
-        guard let answerer else { return }
+        guard let queryHandler else { return }
         jobs.start {
-            let answer = await answerer(request)
+            let answer = await queryHandler(request)
             await self.send(answer, to: peer)
         }
     }
@@ -265,7 +265,7 @@ package actor CacheMapShell {
         case .save(let position): save(position)
         case .wake(let instant): wake(at: instant)
         case .asked(let request, let peer): answer(request, to: peer)
-        case .answered(let answer, let peer): perform(questions.answered(answer, by: peer))
+        case .answered(let answer, let peer): perform(queries.answered(answer, by: peer))
         case .notice(let notice): log(notice)
         }
     }
@@ -290,7 +290,7 @@ package actor CacheMapShell {
 
     private func fetch(_ id: MapExchange.FetchID, from peer: PeerID, _ message: [UInt8]) async {
         do {
-            try await cluster.withStream(.digests, to: peer, timeout: Self.fetchLimit) { stream in
+            try await cluster.withStream(.digests, to: peer, timeout: Self.fetchTimeout) { stream in
                 try await stream.send(message)
                 await stream.finish()
                 while let part = try await stream.receive() { await self.fetched(id, part) }

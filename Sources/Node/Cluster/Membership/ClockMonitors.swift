@@ -1,7 +1,7 @@
 internal import ClusterModel
 
 /// Compares the wall clock with the monotonic one: finds that it was set, and follows it as it drifts.
-struct WallClockWatch: Sendable {
+struct ClockJumpDetector: Sendable {
     /// The wall clock may differ so much from what it was without a word to the protocol: a hundredth of the usual
     /// period moves no probe to another period.
     static let tolerance = Duration.milliseconds(10)
@@ -43,7 +43,7 @@ struct WallClockWatch: Sendable {
 /// Its memory is what it was then, so that this process would seal under counters that it has used. Nothing inside says
 /// so, but the wall clock, once it is right again, is ahead of the clock that counts only while the machine runs
 /// (clock_gettime(2)). So it is after a suspend, where a gap this long costs nothing: for the others the node was gone.
-struct RestoreWatch: Sendable {
+struct SnapshotRestoreDetector: Sendable {
     /// A gap that is no time service's step, and longer than it takes until links break and members are given up.
     static let gapMin = Duration.seconds(30)
     /// The clocks are read at most so often.

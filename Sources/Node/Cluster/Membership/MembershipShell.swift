@@ -26,7 +26,7 @@ package actor MembershipShell {
     }
 
     /// What the shell needs of its surroundings.
-    package struct Surroundings: Sendable {
+    package struct Dependencies: Sendable {
         /// The instant that the protocol's times are counted from.
         package var origin: ContinuousClock.Instant
         /// The time since 1970, which may jump.
@@ -34,38 +34,38 @@ package actor MembershipShell {
         /// What the names of the seeds mean now.
         package var lookUpSeeds: @Sendable () async -> [PeerAddress]
         /// A boot id of this node that is higher than this one and than all before, written down before it is used.
-        package var takeBootID: @Sendable (UInt64) throws -> UInt64
+        package var advanceBootID: @Sendable (UInt64) throws -> UInt64
         /// Starts a task of the node.
         package var start: @Sendable (@escaping @Sendable () async -> Void) -> Void
 
         package init(
             origin: ContinuousClock.Instant, wallClock: @escaping @Sendable () -> Duration,
             lookUpSeeds: @escaping @Sendable () async -> [PeerAddress],
-            takeBootID: @escaping @Sendable (UInt64) throws -> UInt64,
+            advanceBootID: @escaping @Sendable (UInt64) throws -> UInt64,
             start: @escaping @Sendable (@escaping @Sendable () async -> Void) -> Void
         ) {
             self.origin = origin
             self.wallClock = wallClock
             self.lookUpSeeds = lookUpSeeds
-            self.takeBootID = takeBootID
+            self.advanceBootID = advanceBootID
             self.start = start
         }
     }
 
     /// Longest exchange: a stalled member must not hold it open.
-    private static let exchangeLimit = Duration.seconds(10)
+    private static let exchangeTimeout = Duration.seconds(10)
     /// A boot id that could not be written down is tried again after this long.
-    private static let bootPatience = Duration.seconds(10)
+    private static let bootIDRetryDelay = Duration.seconds(10)
 
     private let links: PeerLinks
     private let logger: Logger
-    private let surroundings: Surroundings
+    private let dependencies: Dependencies
     private var membership: Membership
     private var output: (@Sendable (Output) -> Void)?
     /// When the protocol wants to be woken.
     private var wakeAt: MonotonicInstant?
-    private var wallClock: WallClockWatch
-    private var restore = RestoreWatch()
+    private var wallClock: ClockJumpDetector
+    private var restore = SnapshotRestoreDetector()
     /// Counts while the machine runs, unlike `ContinuousClock`.
     private let awakeSince = SuspendingClock.now
     private var hasLeft = false
@@ -75,12 +75,12 @@ package actor MembershipShell {
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
 
-    package init(membership: Membership, links: PeerLinks, surroundings: Surroundings, logger: Logger) {
+    package init(membership: Membership, links: PeerLinks, dependencies: Dependencies, logger: Logger) {
         self.membership = membership
         self.links = links
-        self.surroundings = surroundings
+        self.dependencies = dependencies
         self.logger = logger
-        wallClock = WallClockWatch()
+        wallClock = ClockJumpDetector()
     }
 
     /// What the system's clock says: the time since 1970.
@@ -92,7 +92,7 @@ package actor MembershipShell {
 
     /// The time of the protocol.
     package var now: MonotonicInstant {
-        MonotonicInstant(nanoseconds: (ContinuousClock.now - surroundings.origin).nanoseconds)
+        MonotonicInstant(nanoseconds: (ContinuousClock.now - dependencies.origin).nanoseconds)
     }
 
     /// What is known; to be read only.
@@ -133,21 +133,21 @@ package actor MembershipShell {
         switch effect {
         case .send(let bytes, let address): send(bytes, to: address)
         case .wake(let instant): wake(at: instant)
-        case .lookUpSeeds: surroundings.start { await self.lookUpSeeds() }
+        case .lookUpSeeds: dependencies.start { await self.lookUpSeeds() }
         case .connect(let token, let address, let peer, let within):
-            surroundings.start { await self.connect(token, address, peer, within) }
+            dependencies.start { await self.connect(token, address, peer, within) }
         case .exchange(let id, let address, let peer, let message):
-            surroundings.start { await self.exchange(id, address, peer, message) }
+            dependencies.start { await self.exchange(id, address, peer, message) }
         case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
         case .report(let change): report(change)
-        case .notice(let notice): pass(notice)
+        case .notice(let notice): forward(notice)
         case .deliver(let bytes, let peer): output?(.delivered(bytes, from: peer))
         case .deliverDirect(let bytes, let peer): output?(.deliveredDirect(bytes, from: peer))
         case .mapRootDiffers(let peer): output?(.mapRootDiffers(peer))
         case .persist(let members): output?(.persist(members))
-        case .bootWanted(let above):
-            surroundings.start {
-                await self.takeBootID(
+        case .bootIDNeeded(let above):
+            dependencies.start {
+                await self.advanceBootID(
                     above: above, "this node takes its place back from a copy of its root directory")
             }
         case .leaveFinished:
@@ -169,7 +169,7 @@ package actor MembershipShell {
             logger.debug("a datagram was not sent", metadata: ["to": "\(address)", "error": "\(error)"])
         }
         // Not from inside the event whose effects are being carried out.
-        surroundings.start { await self.handle(.sendFailed(to: address)) }
+        dependencies.start { await self.handle(.sendFailed(to: address)) }
     }
 
     private func report(_ change: MemberChange) {
@@ -185,9 +185,9 @@ package actor MembershipShell {
         output?(.changed(change))
     }
 
-    private func pass(_ notice: GossipNotice) {
+    private func forward(_ notice: GossipNotice) {
         output?(.notice(notice))
-        guard case .identityGivenUp = notice else { return }
+        guard case .identityRelinquished = notice else { return }
         // The others hold another process for this node: nothing of theirs is to be used under its name.
         for member in membership.members where member.isUp && member.id != links.peerID {
             links.assumeIsolated { $0.giveUp(member.id, at: member.address) }
@@ -196,34 +196,34 @@ package actor MembershipShell {
     }
 
     /// Goes on under a higher boot id, as if this node had been restarted; `reason` is for the log.
-    private func takeBootID(above: UInt64, _ reason: String) async {
+    private func advanceBootID(above: UInt64, _ reason: String) async {
         while !Task.isCancelled {
             do {
-                return goOn(under: try surroundings.takeBootID(above), reason)
+                return resume(under: try dependencies.advanceBootID(above), reason)
             } catch {
                 logger.error("cannot take a higher boot number", metadata: ["error": "\(error)"])
             }
             do {
-                try await Task.sleep(for: Self.bootPatience)
+                try await Task.sleep(for: Self.bootIDRetryDelay)
             } catch {
                 return
             }
         }
     }
 
-    private func goOn(under bootID: UInt64, _ reason: String) {
+    private func resume(under bootID: UInt64, _ reason: String) {
         // Sealed under the new one before the protocol speaks of it.
-        links.assumeIsolated { $0.takeBootID(bootID) }
-        handle(.bootTaken(bootID))
+        links.assumeIsolated { $0.advanceBootID(bootID) }
+        handle(.bootIDAdvanced(bootID))
         logger.notice("\(reason)", metadata: ["boot": "\(bootID)"])
     }
 
-    private func lookUpSeeds() async { handle(.seedsResolved(await surroundings.lookUpSeeds())) }
+    private func lookUpSeeds() async { handle(.seedsResolved(await dependencies.lookUpSeeds())) }
 
     /// A TCP connection as evidence about a member that does not answer datagrams.
     private func connect(_ token: UInt64, _ address: PeerAddress, _ peer: PeerID, _ within: Duration) async {
         let outcome: Membership.ConnectOutcome =
-            switch await links.connectEvidence(at: address, within: within) {
+            switch await links.probeTCP(at: address, within: within) {
             case .refused: .refused
             case .accepted: .accepted
             // Somebody else has its address now: of the member itself there is no sign.
@@ -255,18 +255,18 @@ package actor MembershipShell {
     /// Nodes number the periods alike by the wall clock, so that each member is probed once in each.
     private func readWallClock() {
         let awake = awakeSince.duration(to: SuspendingClock.now)
-        if let gap = restore.read(surroundings.wallClock(), awake: awake) { leaveBoot(after: gap) }
-        guard let change = wallClock.read(surroundings.wallClock(), at: now) else { return }
+        if let gap = restore.read(dependencies.wallClock(), awake: awake) { advanceBootIDAfterRestore(after: gap) }
+        guard let change = wallClock.read(dependencies.wallClock(), at: now) else { return }
         handle(.wallClockRead(offset: change.offset))
         if let jump = change.jump { output?(.clockJumped(jump)) }
     }
 
     /// What this boot has sealed may have been sealed before: no counter of it is used again.
-    private func leaveBoot(after gap: Duration) {
+    private func advanceBootIDAfterRestore(after gap: Duration) {
         guard !hasLeft, leaving.isEmpty else { return }
         let (bootID, seconds) = (membership.own.bootID, gap.components.seconds)
-        surroundings.start {
-            await self.takeBootID(
+        dependencies.start {
+            await self.advanceBootID(
                 above: bootID,
                 "the wall clock is \(seconds) s ahead of this machine's running time, as after a restored snapshot: "
                     + "this node takes a new boot number")
@@ -282,7 +282,7 @@ package actor MembershipShell {
             // A seed may be a load balancer, which leads each new connection to another node.
             if peer == nil { await links.redialNext(address) }
             let stream = try await links.open(PeerService.gossip.name, to: address, expecting: peer)
-            let answer = try await withTimeLimit(Self.exchangeLimit) { try await stream.exchange(message) }
+            let answer = try await withTimeLimit(Self.exchangeTimeout) { try await stream.exchange(message) }
             handle(answer.map { .exchangeAnswered(id, $0) } ?? .exchangeFailed(id))
         } catch {
             logger.debug("an exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])

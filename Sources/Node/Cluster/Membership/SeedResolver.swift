@@ -30,7 +30,7 @@ package actor SeedResolver {
     private var onLink: [PeerAddress]?
 
     /// Takes what multicast DNS shows instead of what it showed before.
-    package func foundOnLink(_ addresses: [PeerAddress]) { onLink = addresses }
+    package func setDiscovered(_ addresses: [PeerAddress]) { onLink = addresses }
 
     /// Looks all names up again; what does not resolve now is left out and tried again with the next call.
     package func lookUp() async -> [PeerAddress] {

@@ -81,7 +81,7 @@ package actor StallMonitor {
         let deadline = ContinuousClock.now + Self.diagnosisTimeout
         while let member = alive(peer) {
             guard ContinuousClock.now < deadline else { return true }
-            switch await links.connectEvidence(at: member.address, within: Self.connectTimeout) {
+            switch await links.probeTCP(at: member.address, within: Self.connectTimeout) {
             case .answered: return try await losesNextRetransmission(to: peer)
             case .accepted: return false
             case .refused, .silent, .unreachable: try await Task.sleep(for: Self.pollInterval)
@@ -118,7 +118,7 @@ package actor StallMonitor {
             if await echo(other.id) { return }
             guard await retransmissions(to: other.id) == 0 else { continue }
             // Without lost packets, the peer may only be overloaded.
-            let evidence = await links.connectEvidence(at: other.address, within: Self.connectTimeout)
+            let evidence = await links.probeTCP(at: other.address, within: Self.connectTimeout)
             guard evidence == .silent || evidence == .unreachable else { return }
         }
         guard !Task.isCancelled else { return }

@@ -52,7 +52,7 @@ package actor GarbageCollector {
     }
 
     /// Longest wait of work for room; then it begins all the same, and the disk has the last word.
-    private static let patience = Duration.seconds(30)
+    private static let timeout = Duration.seconds(30)
     /// The same of work that has failed for want of it.
     private static let urgentPatience = Duration.seconds(300)
     /// Between two looks at the free space and at whether the policies are due.
@@ -129,7 +129,7 @@ package actor GarbageCollector {
     package func makeRoom(for bytes: Int64 = 0) async {
         gauge.noteWork()
         guard lacksRoom(for: bytes) else { return }
-        _ = try? await withTimeLimit(Self.patience) {
+        _ = try? await withTimeLimit(Self.timeout) {
             await self.collect(for: Wish(bytes: bytes))
             // It may have been under way already, for less.
             if await self.lacksRoom(for: bytes) { await self.collect(for: Wish(bytes: bytes)) }

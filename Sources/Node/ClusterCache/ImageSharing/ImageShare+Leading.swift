@@ -84,7 +84,7 @@ extension ImageShare {
                 if isAlone, let liar = attempt.peer {
                     liars.insert(liar)
                     demote(liar, for: blob)
-                    await PeerCalls(dialer: dialer).reportCorruption(of: blob.digest, to: liar, logger: logger)
+                    await PeerClient(dialer: dialer).reportCorruption(of: blob.digest, to: liar, logger: logger)
                 }
                 if failure == nil { failure = error }
                 logger.debug(

@@ -239,7 +239,7 @@ package final class StoreIntegrity: Sendable {
     func report(_ digest: Digest, to holders: Set<PeerID>) async {
         for holder in holders {
             state.withLock { $0.reports += 1 }
-            await PeerCalls(dialer: dialer).reportCorruption(of: digest, to: holder, logger: logger)
+            await PeerClient(dialer: dialer).reportCorruption(of: digest, to: holder, logger: logger)
         }
     }
 

@@ -29,7 +29,7 @@ package struct LeaseRenewal: Sendable {
                 let some = Array(rest.prefix(PeerMessage.layersMax))
                 rest = rest.dropFirst(some.count)
                 do {
-                    _ = try await PeerCalls(dialer: dialer).lease(some, at: holder, owner: owner, releasing: released)
+                    _ = try await PeerClient(dialer: dialer).lease(some, at: holder, owner: owner, releasing: released)
                     released = []
                 } catch {
                     logger.debug(

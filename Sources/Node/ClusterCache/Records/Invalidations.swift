@@ -102,7 +102,7 @@ package actor Invalidations {
     /// Waits until every live peer has acknowledged all that was published, or has timed out: 10 s at most.
     package func flush() async {
         guard let done = queued?.done ?? sending else { return }
-        _ = try? await withTimeLimit(PeerCalls.defaultTimeout * 2) { try await done.value }
+        _ = try? await withTimeLimit(PeerClient.defaultTimeout * 2) { try await done.value }
     }
 
     private func broadcast() async {
@@ -130,7 +130,7 @@ package actor Invalidations {
                     if let holder = entry.holder { $0.holder = holder.rawValue }
                 }
             }
-            _ = try await PeerCalls(dialer: dialer).invalidate(request, at: peer)
+            _ = try await PeerClient(dialer: dialer).invalidate(request, at: peer)
         }
     }
 
@@ -177,7 +177,7 @@ package actor Invalidations {
             do {
                 var request = Request()
                 (request.checksums, request.horizon) = (table.checksums, table.horizon)
-                let buckets = try await PeerCalls(dialer: dialer).invalidate(request, at: peer).buckets
+                let buckets = try await PeerClient(dialer: dialer).invalidate(request, at: peer).buckets
                 if !buckets.isEmpty { try await send(table.entries(in: Set(buckets.map { Int($0) })), to: peer) }
             } catch {
                 repairs[peer] = true

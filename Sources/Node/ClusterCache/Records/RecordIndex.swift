@@ -219,7 +219,7 @@ package final class RecordIndex: Sendable {
     private func ask(
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
-        let answers = await withTaskGroup(of: (peer: PeerID, answer: HaveQuestions.Answer?).self) { group in
+        let answers = await withTaskGroup(of: (peer: PeerID, answer: KeyQueryBatcher.Answer?).self) { group in
             for peer in peers { group.addTask { (peer, await self.digests.ask(key, at: peer)) } }
             return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { answers, next in
                 answers[next.peer] = Self.answer(next.answer)
@@ -231,7 +231,7 @@ package final class RecordIndex: Sendable {
         return answers
     }
 
-    private static func answer(_ answer: HaveQuestions.Answer?) -> RecordSearch.Answer {
+    private static func answer(_ answer: KeyQueryBatcher.Answer?) -> RecordSearch.Answer {
         guard let answer else { return .silent }
         return answer.bytes == nil ? .denied : .held(load: answer.load)
     }
@@ -240,7 +240,7 @@ package final class RecordIndex: Sendable {
     package func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
         counters.add(\.bloomHits, 1)
         do {
-            if let record = try await PeerCalls(dialer: dialer).have([key], at: peer).first ?? nil {
+            if let record = try await PeerClient(dialer: dialer).have([key], at: peer).first ?? nil {
                 var confirmed = record
                 confirmed.result.holders = [peer]
                 return confirmed

@@ -55,7 +55,7 @@ package actor RecordReconciliation {
             // A boot id has the Unix seconds of the start in its upper half.
             guard change.member.isUp else { return }
             handle(.up(peer, started: Int64(change.member.bootID >> 32), at: UnixTime.seconds))
-        case .updated, .left, .load, .holdings, .condition: break
+        case .updated, .left, .load, .cacheSummary, .condition: break
         }
     }
 
@@ -93,7 +93,7 @@ package actor RecordReconciliation {
             while !keys.isEmpty {
                 let some = Array(keys.prefix(Self.keysAtOnceMax))
                 keys = keys.dropFirst(some.count)
-                let answers = try await PeerCalls(dialer: dialer).have(some, at: peer)
+                let answers = try await PeerClient(dialer: dialer).have(some, at: peer)
                 for (key, theirs) in zip(some, answers) {
                     if let theirs, try await settle(key, theirs, of: peer) { hasBetter = true }
                 }

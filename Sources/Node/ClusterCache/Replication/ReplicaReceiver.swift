@@ -16,7 +16,7 @@ package struct ReplicaReceiver: Sendable {
     /// Other keys of one result that travel with it.
     static let aliasesMax = 1_024
     /// A giver sends its next result at once.
-    private static let offerLimit = Duration.seconds(30)
+    private static let offerTimeout = Duration.seconds(30)
 
     private let stores: NodeStores
     private let records: RecordIndex
@@ -42,8 +42,8 @@ package struct ReplicaReceiver: Sendable {
             // After the record is stored: a drain that begins later finds it, and gives it on.
             answer.draining = cluster.isDraining
             try await stream.send(answer)
-            let late = PeerCallError.malformed("no result within \(Self.offerLimit)")
-            let next = try await withTimeLimit(Self.offerLimit, orThrow: late) { try await stream.receive() }
+            let late = PeerCallError.malformed("no result within \(Self.offerTimeout)")
+            let next = try await withTimeLimit(Self.offerTimeout, orThrow: late) { try await stream.receive() }
             guard let next, !answer.draining else { return await stream.finish() }
             answer = try await take(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: giver)
         }

@@ -45,7 +45,7 @@ final class Build: BuildHandle {
     /// Caches that a client may name, one definition after the other.
     private static let cachesMax = 256
     /// Longest wait for a provenance that only the build's record needs.
-    private static let recordPatience = Duration.seconds(3)
+    private static let recordTimeout = Duration.seconds(3)
     /// Blobs that it has touched are not collected until it is over.
     private let blobs: BlobLease
     /// Why this node ended the build, for its client; pending unless it did.
@@ -306,7 +306,7 @@ final class Build: BuildHandle {
     private func recordProvenance(of result: BuildResult, at node: Coordinator) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
             let write = try? await withTimeLimit(
-                Self.recordPatience, orThrow: CancellationError(),
+                Self.recordTimeout, orThrow: CancellationError(),
                 { try await ProvenanceWriter(build: self, node: node).recorded(of: result) })
         else { return }
         let written = Promise<[String: RecordedStatement]>()

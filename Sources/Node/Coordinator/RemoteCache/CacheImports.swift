@@ -65,7 +65,7 @@ actor CacheImports {
     }
 
     /// Longest wait of a whole build for sources, and how often they are looked at.
-    private static let sourcesPatience = Duration.seconds(60)
+    private static let sourcesTimeout = Duration.seconds(60)
     private static let sourcesPeriod = Duration.milliseconds(250)
 
     private let places: [Place]
@@ -227,7 +227,7 @@ actor CacheImports {
         var views = await graph()
         // What another build's client still sends is no reason to wait.
         while views.contains(where: { $0.isUnreadSource && $0.builds.contains(build) }) {
-            let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesPatience
+            let deadline = sourcesDeadline ?? ContinuousClock.now + Self.sourcesTimeout
             sourcesDeadline = deadline
             guard ContinuousClock.now < deadline, (try? await Task.sleep(for: Self.sourcesPeriod)) != nil else {
                 return nil

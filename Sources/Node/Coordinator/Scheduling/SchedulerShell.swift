@@ -167,14 +167,14 @@ actor SchedulerShell {
             here[0].lendsSlot = await slots.wouldLend(to: step)
             if let outlook = step.outlook { here[0].waitSeconds = await steps.expectedWait(of: outlook, for: slots) }
         }
-        return here + (await Self.offers(of: question, dialer, within: PeerCalls.offerLimit))
+        return here + (await Self.offers(of: question, dialer, within: PeerClient.offerTimeout))
     }
 
     /// The offers of the question's peers that come within the limit, in its order.
     static func offers(
         of question: PlacementQuestion, _ dialer: any PeerDialer, within limit: Duration
     ) async -> [Candidate] {
-        let calls = PeerCalls(dialer: dialer)
+        let calls = PeerClient(dialer: dialer)
         let answers = await withTaskGroup(of: (Int, Candidate?).self) { group in
             for (index, peer) in question.peers.enumerated() {
                 group.addTask { (index, await Self.offer(of: peer, question, calls, limit)) }
@@ -196,7 +196,7 @@ actor SchedulerShell {
 
     /// What the peer says that the segment would cost it; nil when it says nothing in time, or drains.
     private static func offer(
-        of peer: PeerID, _ question: PlacementQuestion, _ calls: PeerCalls, _ limit: Duration
+        of peer: PeerID, _ question: PlacementQuestion, _ calls: PeerClient, _ limit: Duration
     ) async -> Candidate? {
         guard
             let offer = try? await calls.offer(

@@ -25,13 +25,13 @@ package actor StepTimes {
         jobs.start { [dialer] in
             let (name, members) = (RunTimeEstimates.coarse(name), dialer.livePeers.map(\.id) + [dialer.selfID])
             guard let keeper = EstimateOwners.keeper(of: name, among: members), keeper != dialer.selfID else { return }
-            _ = try? await PeerCalls(dialer: dialer).times(observed: [name: seconds], wanted: [], at: keeper)
+            _ = try? await PeerClient(dialer: dialer).times(observed: [name: seconds], wanted: [], at: keeper)
         }
     }
 
     /// Learns the times of these coarse names from their keepers; false when none of them knows one, or answers in time.
     func learn(_ names: [String]) async -> Bool {
-        let calls = PeerCalls(dialer: dialer)
+        let calls = PeerClient(dialer: dialer)
         let questions = keepers.questions(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
         return await withTaskGroup(of: Bool.self) { [placer] group in
             for (keeper, names) in questions {

@@ -22,7 +22,7 @@ package struct ContentDigests: Sendable {
         var last: any Error = LayersUnavailable(layer: tree.chain.id, asked: 0)
         for holder in tree.holders where dialer.isLive(holder) && holder != dialer.selfID {
             do {
-                return try await PeerCalls(dialer: dialer).content(tree.chain, selections, at: holder)
+                return try await PeerClient(dialer: dialer).content(tree.chain, selections, at: holder)
             } catch let failure as VertexFailure {
                 // The holder's answer: the path does not exist, for example.
                 throw failure

@@ -58,7 +58,7 @@ extension Doctor {
     /// A seed that is no member; a node that has found other members does not need it.
     private func diagnoseSeed(_ address: PeerAddress, isAlone: Bool) async -> Finding? {
         guard address != peers.address else { return nil }
-        let evidence = await peers.links.connectEvidence(at: address, within: Self.connectTimeout)
+        let evidence = await peers.links.probeTCP(at: address, within: Self.connectTimeout)
         switch evidence {
         case .answered: return Finding(.ok, .key, "seed \(address) accepts the cluster key")
         case .accepted:
@@ -77,7 +77,7 @@ extension Doctor {
     }
 
     private static func failure(
-        _ evidence: ConnectEvidence, to name: String, at address: PeerAddress, status: Finding.Status = .error
+        _ evidence: TCPProbeResult, to name: String, at address: PeerAddress, status: Finding.Status = .error
     ) -> Finding {
         let firewall =
             "allow TCP port \(address.port) between the nodes in both directions, and check --advertise there"
@@ -97,7 +97,7 @@ extension Doctor {
     /// Checks one direction: a new TCP connection, and small and large UDP datagrams.
     private func diagnosePath(to member: Member) async -> [Finding] {
         async let arrived = sendProbes(to: member)
-        let evidence = await peers.links.connectEvidence(at: member.address, within: Self.connectTimeout)
+        let evidence = await peers.links.probeTCP(at: member.address, within: Self.connectTimeout)
         var findings: [Finding] = []
         if case .answered(member.id, _) = evidence {
             findings.append(Finding(.ok, .ports, "TCP to \(member.name)"))
@@ -156,7 +156,7 @@ extension Doctor {
             return [Finding(.ok, .mtu, "full-size packets to and from \(member.name)").at(settings.name)]
         }
         // If small packets are lost too, the check of the ports has said so.
-        guard case .answered = await peers.links.connectEvidence(at: member.address, within: Self.connectTimeout)
+        guard case .answered = await peers.links.probeTCP(at: member.address, within: Self.connectTimeout)
         else { return [] }
         let remedy =
             "give the interfaces of both nodes the MTU of the path between them (`tracepath \(member.address.host)`), "

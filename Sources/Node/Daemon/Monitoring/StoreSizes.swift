@@ -8,7 +8,7 @@ actor StoreSizes {
     /// The pause after a count is so many times its duration, which bounds the share of a processor that scrapes take.
     private static let pauseFactor = 50
     /// A scrape waits so long for a count, and then shows the one before.
-    private static let patience = Duration.seconds(2)
+    private static let timeout = Duration.seconds(2)
     /// BuildKit's kinds, which are shown even when they are empty.
     private static let kinds = ["regular", "source.local", "source.git.checkout", "exec.cachemount", "internal"]
 
@@ -26,7 +26,7 @@ actor StoreSizes {
             // It outlives a scrape that gives up, so that the next one has its result.
             Task { await count() }
         }
-        if let counting { try? await withTimeLimit(Self.patience) { try await counting.value } }
+        if let counting { try? await withTimeLimit(Self.timeout) { try await counting.value } }
         return sizes
     }
 

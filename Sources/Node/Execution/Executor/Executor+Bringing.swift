@@ -20,7 +20,7 @@ extension Executor {
 
     private static let downloadSecondsMax = 3600.0
     /// Beyond the expected time of a download, the longest wait for a node that has the claim.
-    private static let claimPatience = Duration.seconds(5)
+    private static let claimTimeout = Duration.seconds(5)
 
     /// Brings the result of a step from outside the cluster, under the claim of its key; nil when nobody gives it.
     ///
@@ -31,7 +31,7 @@ extension Executor {
         _ key: CacheKey, expected seconds: Double, _ progress: @escaping OperationContext.Progress,
         accepts: RecordIndex.Filter, _ load: @Sendable () async -> Loaded?
     ) async throws -> FoundRecord? {
-        let patience = Self.claimPatience + .seconds(min(max(0, seconds), Self.downloadSecondsMax))
+        let timeout = Self.claimTimeout + .seconds(min(max(0, seconds), Self.downloadSecondsMax))
         func accepted(_ record: FoundRecord?) async -> FoundRecord? {
             guard let record, await accepts(record) else { return nil }
             return record
@@ -44,7 +44,7 @@ extension Executor {
             case .claim(let rejected):
                 let reason = "waiting for another node, which runs this step or loads its result"
                 let answer = try await WaitNotice.during(reason, progress) { _ in
-                    await acquire(key, rejecting: rejected, for: patience)
+                    await acquire(key, rejecting: rejected, for: timeout)
                 }
                 try Task.checkCancellation()
                 guard let answer else { return await load()?.record }
@@ -65,12 +65,12 @@ extension Executor {
 
     /// Waits for the right to a key, or for what somebody else makes of it, and gives up after a while.
     private func acquire(
-        _ key: CacheKey, rejecting rejected: PeerID?, for patience: Duration
+        _ key: CacheKey, rejecting rejected: PeerID?, for timeout: Duration
     ) async -> ClaimAnswer? {
         await withTaskGroup(of: ClaimAnswer?.self) { [claims] group in
             group.addTask { try? await claims.acquire(key, rejecting: rejected) }
             group.addTask {
-                try? await Task.sleep(for: patience)
+                try? await Task.sleep(for: timeout)
                 return nil
             }
             let first = await group.next() ?? nil

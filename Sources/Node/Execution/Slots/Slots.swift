@@ -94,7 +94,7 @@ package actor Slots {
     /// Tells the reason of a wait whenever it changes, until the task is cancelled.
     private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
         var shown: (wait: SlotWait, holders: [BuildID], since: MonotonicInstant)?
-        while (try? await Task.sleep(for: WaitNotice.patience)) != nil {
+        while (try? await Task.sleep(for: WaitNotice.delay)) != nil {
             // Only waiting steps gain from the passing of time, so they are the queue's alarm clock.
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }

@@ -10,14 +10,14 @@ internal import UVLoop
 final class DatagramPort {
     private let own: PeerID
     private let packetLimit: Int
-    private let journal: LinkJournal
-    private let keys: HeardKeys
+    private let telemetry: LinkTelemetry
+    private let keys: PeerKeyTracker
     private let inbox: AsyncStream<ReceivedDatagram>.Continuation
-    private var seal: DatagramSeal
+    private var seal: DatagramCipher
     private var replays = ReplayGuard()
     /// Which node was heard at an address, so that datagrams can be bound to it, and what may be sent there.
-    private var heard = HeardPeers()
-    private var addresses = AddressBook()
+    private var heard = AddressValidator()
+    private var addresses = AddressCache()
     private var staleAnsweredAt: ContinuousClock.Instant?
     /// nil before the node's start and after its end.
     var socket: UDPSocket?
@@ -26,15 +26,15 @@ final class DatagramPort {
 
     /// Makes the keys; nothing is bound yet.
     init(
-        configuration: PeerLinkConfiguration, inbox: AsyncStream<ReceivedDatagram>.Continuation, keys: HeardKeys,
-        journal: LinkJournal
+        configuration: PeerLinkConfiguration, inbox: AsyncStream<ReceivedDatagram>.Continuation, keys: PeerKeyTracker,
+        telemetry: LinkTelemetry
     ) throws {
         own = PeerID(rawValue: configuration.identity.id)
         packetLimit = configuration.packetLimit
         self.inbox = inbox
         self.keys = keys
-        self.journal = journal
-        seal = try DatagramSeal(
+        self.telemetry = telemetry
+        seal = try DatagramCipher(
             keys: configuration.keys, clusterName: configuration.clusterName, node: configuration.identity.id,
             bootID: configuration.bootID)
     }
@@ -45,11 +45,11 @@ final class DatagramPort {
     func replaceKeys(_ ring: ClusterKeyRing) throws { try seal.replaceKeys(ring) }
 
     /// Seals under a higher boot id from now on; what is bound to the one before opens no more.
-    func takeBootID(_ bootID: UInt64) { seal.takeBootID(bootID) }
+    func advanceBootID(_ bootID: UInt64) { seal.advanceBootID(bootID) }
 
     /// The member table says that this node and boot is at `address`.
     func know(_ peer: PeerID, bootID: UInt64, at address: PeerAddress) {
-        heard.know(DatagramSeal.Receiver(node: peer.rawValue, bootID: bootID), at: address, now: now)
+        heard.know(DatagramCipher.Receiver(node: peer.rawValue, bootID: bootID), at: address, now: now)
     }
 
     /// Seals `bytes` and hands them to the kernel; false when it does not take them.
@@ -60,11 +60,11 @@ final class DatagramPort {
             throw WireError.datagramTooLong(bytes: bytes.count, bytesMax: WireLimits.datagramBytesMax)
         }
         guard socket != nil else { throw WireError.stopped }
-        let receiver: DatagramSeal.Receiver?
+        let receiver: DatagramCipher.Receiver?
         var padded = 0
-        switch heard.permit(bytes.count + DatagramSeal.overhead, to: address, now: now) {
+        switch heard.permit(bytes.count + DatagramCipher.overhead, to: address, now: now) {
         case .withheld:
-            journal.drop(.unvalidated, address.host)
+            telemetry.drop(.unvalidated, address.host)
             return true
         case .open(let isKnown):
             receiver = nil
@@ -74,12 +74,12 @@ final class DatagramPort {
         let packet = seal.seal(bytes, for: receiver, paddedTo: padded)
         do {
             try socket?.send(packet, to: addresses.kernelForm(of: address))
-            journal.counted.datagramsOut += 1
-            journal.counted.datagramBytesOut += UInt64(packet.count)
+            telemetry.counted.datagramsOut += 1
+            telemetry.counted.datagramBytesOut += UInt64(packet.count)
             return true
         } catch {
-            journal.counted.datagramsUnsent += 1
-            journal.logger.debug("datagram not sent", metadata: ["peer": "\(address)", "error": "\(error)"])
+            telemetry.counted.datagramsUnsent += 1
+            telemetry.logger.debug("datagram not sent", metadata: ["peer": "\(address)", "error": "\(error)"])
             return false
         }
     }
@@ -88,43 +88,43 @@ final class DatagramPort {
     func receive(_ incoming: IncomingDatagram) {
         let packet = incoming.bytes
         let unixSeconds = PeerLinks.unixSeconds
-        if let cause = seal.rejects(packet, now: unixSeconds) { return journal.drop(cause, incoming.source?.host) }
+        if let cause = seal.rejects(packet, now: unixSeconds) { return telemetry.drop(cause, incoming.source?.host) }
         var bytes = [UInt8](packet)
-        let opened: DatagramSeal.Opened
+        let opened: DatagramCipher.Opened
         switch seal.open(&bytes, now: unixSeconds) {
-        case .dropped(let cause): return journal.drop(cause, incoming.source?.host)
+        case .dropped(let cause): return telemetry.drop(cause, incoming.source?.host)
         case .opened(let fields): opened = fields
         }
         guard let kernelSource = incoming.kernelSource, let address = addresses.name(of: kernelSource) else { return }
-        guard opened.node != own.rawValue else { return journal.drop(.cloned, address.host) }
+        guard opened.node != own.rawValue else { return telemetry.drop(.cloned, address.host) }
         switch replays.admit(node: opened.node, bootID: opened.bootID, counter: opened.counter) {
         case .fresh: break
-        case .replayed: return journal.drop(.replayed, address.host)
+        case .replayed: return telemetry.drop(.replayed, address.host)
         case .staleBoot:
-            journal.drop(.staleBoot, address.host)
-            return heardStale(opened, bytes, packet.count, at: address)
+            telemetry.drop(.staleBoot, address.host)
+            return recordStale(opened, bytes, packet.count, at: address)
         }
-        journal.counted.datagramsIn += 1
-        journal.counted.datagramBytesIn += UInt64(packet.count)
-        if opened.isRetired { journal.counted.datagramsUnderRetiredKey += 1 }
+        telemetry.counted.datagramsIn += 1
+        telemetry.counted.datagramBytesIn += UInt64(packet.count)
+        if opened.isRetired { telemetry.counted.datagramsUnderRetiredKey += 1 }
         heard.heard(
-            DatagramSeal.Receiver(node: opened.node, bootID: opened.bootID), at: address, bytes: packet.count,
+            DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID), at: address, bytes: packet.count,
             isBound: opened.isBound, now: now)
         let peer = PeerID(rawValue: opened.node)
         if !opened.isPrimary {
-            keys.heardOther(opened.key, of: peer, at: address, sealing: seal.sealingKey, now: now)
+            keys.recordMismatch(opened.key, of: peer, at: address, sealing: seal.sealingKey, now: now)
         }
         deliver(ReceivedDatagram(bytes: bytes, source: address, sender: peer, senderBootID: opened.bootID))
     }
 
     /// Lets the protocol tell a node that a later start of it is known, once a second: a node behind a copy of itself
     /// hears nothing else.
-    private func heardStale(
-        _ opened: DatagramSeal.Opened, _ bytes: [UInt8], _ packetBytes: Int, at address: PeerAddress
+    private func recordStale(
+        _ opened: DatagramCipher.Opened, _ bytes: [UInt8], _ packetBytes: Int, at address: PeerAddress
     ) {
-        if let last = staleAnsweredAt, last.duration(to: now) < WireLimits.staleAnswerInterval { return }
-        let sender = DatagramSeal.Receiver(node: opened.node, bootID: opened.bootID)
-        guard let handler, heard.heardStale(sender, at: address, bytes: packetBytes, now: now) else { return }
+        if let last = staleAnsweredAt, last.duration(to: now) < WireLimits.staleReplyInterval { return }
+        let sender = DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID)
+        guard let handler, heard.recordStale(sender, at: address, bytes: packetBytes, now: now) else { return }
         staleAnsweredAt = now
         handler(
             ReceivedDatagram(
@@ -133,7 +133,7 @@ final class DatagramPort {
 
     private func deliver(_ datagram: ReceivedDatagram) {
         if let handler { return handler(datagram) }
-        if case .dropped = inbox.yield(datagram) { journal.drop(.overflow, datagram.source.host) }
+        if case .dropped = inbox.yield(datagram) { telemetry.drop(.overflow, datagram.source.host) }
     }
 }
 
@@ -151,7 +151,7 @@ package struct ReceivedDatagram: Sendable, Hashable {
 }
 
 /// Text forms of addresses and the kernel's, so that neither is made anew for each datagram.
-struct AddressBook {
+struct AddressCache {
     /// Addresses that are kept, each way; with more, all are forgotten, which costs time only.
     static let entriesMax = 8_192
 

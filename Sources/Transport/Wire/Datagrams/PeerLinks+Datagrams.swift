@@ -9,7 +9,7 @@ extension PeerLinks {
     package typealias DatagramHandler = @Sendable (ReceivedDatagram) -> Void
 
     /// Longest plaintext of a datagram that fits a packet of `packetBytes`.
-    package static func datagramBytes(inPacketOf packetBytes: Int) -> Int { packetBytes - DatagramSeal.overhead }
+    package static func datagramBytes(inPacketOf packetBytes: Int) -> Int { packetBytes - DatagramCipher.overhead }
 
     /// Gives datagrams to `handler` from now on instead of to `datagrams`; what waits there comes first.
     package func setDatagramHandler(_ handler: DatagramHandler?) { datagramPort.handler = handler }
@@ -46,11 +46,11 @@ extension PeerLinks {
     ///
     /// Links of the earlier one are ended: to those who hold the other end they belong to a node that is gone. What is
     /// no higher than the boot id of now changes nothing.
-    package func takeBootID(_ bootID: UInt64) {
+    package func advanceBootID(_ bootID: UInt64) {
         guard bootID > configuration.bootID, !stopped else { return }
         configuration.bootID = bootID
-        datagramPort.takeBootID(bootID)
-        for link in table.all { over(link, "this node took a new boot number") }
+        datagramPort.advanceBootID(bootID)
+        for link in table.all { close(link, "this node took a new boot number") }
     }
 
     /// The member table says that this node and boot is at `address`: packets there are bound to it.

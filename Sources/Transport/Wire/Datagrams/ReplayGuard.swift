@@ -12,7 +12,7 @@ package struct ReplayGuard: Sendable {
     private struct Sender {
         var bootID: UInt64
         var window: ReplayWindow
-        var lastHeard: UInt64
+        var lastReceived: UInt64
     }
 
     private let sendersMax: Int
@@ -28,7 +28,7 @@ package struct ReplayGuard: Sendable {
         clock += 1
         if senders[node] == nil {
             if senders.count >= sendersMax { forgetOldest() }
-            senders[node] = Sender(bootID: bootID, window: ReplayWindow(), lastHeard: clock)
+            senders[node] = Sender(bootID: bootID, window: ReplayWindow(), lastReceived: clock)
         }
         return admitKnown(clock, bootID, counter, &senders[node])
     }
@@ -36,15 +36,15 @@ package struct ReplayGuard: Sendable {
     /// In place: a copy of the window per packet would cost more than the look-up.
     private func admitKnown(_ clock: UInt64, _ bootID: UInt64, _ counter: UInt64, _ sender: inout Sender?) -> Verdict {
         guard let boot = sender?.bootID, bootID >= boot else { return .staleBoot }
-        if bootID > boot { sender = Sender(bootID: bootID, window: ReplayWindow(), lastHeard: clock) }
-        sender?.lastHeard = clock
+        if bootID > boot { sender = Sender(bootID: bootID, window: ReplayWindow(), lastReceived: clock) }
+        sender?.lastReceived = clock
         return sender?.window.admit(counter) == true ? .fresh : .replayed
     }
 
     private mutating func forgetOldest() {
-        let ages = senders.values.map(\.lastHeard).sorted()
+        let ages = senders.values.map(\.lastReceived).sorted()
         let limit = ages[ages.count / 8]
-        senders = senders.filter { $0.value.lastHeard > limit }
+        senders = senders.filter { $0.value.lastReceived > limit }
     }
 }
 

@@ -28,7 +28,7 @@ package struct Handshake {
         var opening: RecordCipher
     }
 
-    enum Fault: Error, Equatable, CustomStringConvertible {
+    enum Failure: Error, Equatable, CustomStringConvertible {
         /// Another cluster key or name, or no PeerBuild node at all.
         case wrongKey
         /// A PeerBuild node with another handshake format.
@@ -36,14 +36,14 @@ package struct Handshake {
         /// The peer can do none of this node's ciphers, or chose one that it was not offered.
         case noCipher
         /// The peer has the key but did not prove its identity.
-        case unproved
+        case unauthenticated
 
         var description: String {
             switch self {
             case .wrongKey: "it does not have this cluster's key"
             case .otherVersion: "it runs an incompatible PeerBuild release"
             case .noCipher: "it has no cipher in common with this node"
-            case .unproved: "it did not prove its identity"
+            case .unauthenticated: "it did not prove its identity"
             }
         }
     }
@@ -125,7 +125,7 @@ package struct Handshake {
             let peer = try readProof(message[...], of: .dialer)
             expecting = .nothing
             return ([], try finish(peer))
-        case .nothing: throw Fault.unproved
+        case .nothing: throw Failure.unauthenticated
         }
     }
 
@@ -133,7 +133,7 @@ package struct Handshake {
 
     private mutating func reply(to message: [UInt8]) throws -> [UInt8] {
         guard message.count == Self.helloBytes, message.starts(with: Self.magic) else {
-            throw message.starts(with: Self.magic.dropLast()) ? Fault.otherVersion : Fault.wrongKey
+            throw message.starts(with: Self.magic.dropLast()) ? Failure.otherVersion : Failure.wrongKey
         }
         let body = Array(message.dropLast(Self.macBytes))
         let received = Array(message.suffix(Self.macBytes))
@@ -141,13 +141,13 @@ package struct Handshake {
             let match = ring.keys.first(where: {
                 $0.id == body[Self.magic.count + 1] && KeyedHash.matches(mac(of: body, key: $0), received)
             })
-        else { throw Fault.wrongKey }
+        else { throw Failure.wrongKey }
         key = match
-        guard let best = ciphers.first(where: { $0.bit & body[Self.magic.count] != 0 }) else { throw Fault.noCipher }
+        guard let best = ciphers.first(where: { $0.bit & body[Self.magic.count] != 0 }) else { throw Failure.noCipher }
         algorithm = best
         peerVersions = ProtocolVersions(oldest: body[Self.magic.count + 2], newest: body[Self.magic.count + 3])
         transcript += message
-        guard let secret = try ephemeral.exchange(with: Array(body.suffix(Self.keyBytes))) else { throw Fault.wrongKey }
+        guard let secret = try ephemeral.exchange(with: Array(body.suffix(Self.keyBytes))) else { throw Failure.wrongKey }
         shared = secret
         let opening = [best.rawValue, versions.oldest, versions.newest] + ephemeral.publicKey
         transcript += opening
@@ -158,12 +158,12 @@ package struct Handshake {
     private mutating func prove(after message: [UInt8]) throws -> (answer: [UInt8], result: Result?) {
         let opening = message.prefix(3 + Self.keyBytes)
         guard message.count == bytesWanted, let secret = try ephemeral.exchange(with: Array(opening.dropFirst(3))) else {
-            throw Fault.wrongKey
+            throw Failure.wrongKey
         }
         shared = secret
         transcript += opening
         let peer = try readProof(message[opening.endIndex...], of: .listener)
-        guard let chosen = ciphers.first(where: { $0.rawValue == opening.first }) else { throw Fault.noCipher }
+        guard let chosen = ciphers.first(where: { $0.rawValue == opening.first }) else { throw Failure.noCipher }
         algorithm = chosen
         peerVersions = ProtocolVersions(oldest: message[1], newest: message[2])
         let answer = try proof()
@@ -188,12 +188,12 @@ package struct Handshake {
         guard message.count == Self.proofBytes,
             let range = try handshakeKey(of: sender).open(
                 &message, range: 0..<message.count, nonce: Self.zeroNonce, authenticating: clusterName)
-        else { throw Fault.wrongKey }
+        else { throw Failure.wrongKey }
         var reader = ByteReader(Array(message[range]))
         let (publicKey, boot) = (try reader.read(count: NodeIdentity.publicKeyBytes), try reader.read(UInt64.self))
         let signed = statement(of: sender, publicKeyAndBoot: Array(message[..<(NodeIdentity.publicKeyBytes + 8)]))
         guard NodeIdentity.verify(try reader.read(count: NodeIdentity.signatureBytes), of: signed, publicKey: publicKey)
-        else { throw Fault.unproved }
+        else { throw Failure.unauthenticated }
         transcript += sealed
         return (publicKey, boot)
     }

@@ -50,7 +50,7 @@ struct InboundBytes {
     /// first is longer.
     ///
     /// - Throws: `LinkFault` when a record announces a length that no record has.
-    func records(bytesMax: Int) throws(LinkFault) -> (texts: [Range<Int>], bytes: Int) {
+    func records(bytesMax: Int) throws(LinkProtocolError) -> (texts: [Range<Int>], bytes: Int) {
         guard let block else { return ([], 0) }
         var texts: [Range<Int>] = []
         var position = start

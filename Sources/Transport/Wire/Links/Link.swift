@@ -19,7 +19,7 @@ final class Link {
     private(set) var peer: PeerID?
     private(set) var bootID: UInt64 = 0
     private(set) var protocolVersion: UInt8 = 0
-    var lastHeard: ContinuousClock.Instant
+    var lastReceived: ContinuousClock.Instant
     var isPingPending = false
     /// The connection is up; the handshake may not be over.
     var isConnected = false
@@ -46,7 +46,7 @@ final class Link {
         self.connection = consume connection
         self.machine = machine
         started = now
-        lastHeard = now
+        lastReceived = now
     }
 
     /// The handshake is over.
@@ -99,20 +99,20 @@ extension Link {
                 links?.assumeIsolated { $0.table[number]?.read(event, in: $0) }
             }
         } catch {
-            links.over(self, error.description)
+            links.close(self, error.description)
         }
     }
 
     private func read(_ event: TCPConnection.ReadEvent, in links: isolated PeerLinks) {
         switch event {
         case .filled(let count):
-            lastHeard = links.now
+            lastReceived = links.now
             isPingPending = false
             machine.filled(count)
             advance(in: links)
         case .bytes: preconditionFailure("bytes from a connection that reads into blocks")
-        case .end: links.over(self, "the peer closed the connection")
-        case .failed(let error): links.over(self, error.description)
+        case .end: links.close(self, "the peer closed the connection")
+        case .failed(let error): links.close(self, error.description)
         }
     }
 
@@ -131,16 +131,16 @@ extension Link {
             }
             pump(in: links)
         } catch {
-            links.over(self, fault: error)
+            links.close(self, fault: error)
         }
-        watchRoom(in: links)
+        applyBackpressure(in: links)
     }
 
     private func opened(_ batch: RecordBatch, in links: isolated PeerLinks) {
         do {
             handle(try machine.opened(batch), in: links)
         } catch {
-            return links.over(self, fault: error)
+            return links.close(self, fault: error)
         }
         advance(in: links)
     }
@@ -151,7 +151,7 @@ extension Link {
     }
 
     /// Reads only while there is room: the kernel's buffers fill, and the peer has to wait.
-    private func watchRoom(in links: isolated PeerLinks) {
+    private func applyBackpressure(in links: isolated PeerLinks) {
         guard failure == nil, isReading == machine.isInboundFull else { return }
         if isReading {
             connection?.stopReading()
@@ -187,15 +187,15 @@ extension Link {
         do {
             try writeHandshake(in: links)
             while failure == nil, let batch = links.fill(self) {
-                if sealElsewhere(batch, in: links) { return }
+                if offloadSealing(batch, in: links) { return }
                 try sealAndWrite(batch, in: links)
             }
         } catch {
-            links.over(self, fault: error)
+            links.close(self, fault: error)
         }
     }
 
-    private func sealElsewhere(_ batch: RecordBatch, in links: isolated PeerLinks) -> Bool {
+    private func offloadSealing(_ batch: RecordBatch, in links: isolated PeerLinks) -> Bool {
         offload(batch, in: links) {
             $0.seal()
         } then: {
@@ -215,13 +215,13 @@ extension Link {
             try machine.sealed(batch)
             let next = links.fill(self)
             guard failure == nil else { return }
-            let isGone = next.map { sealElsewhere($0, in: links) } ?? false
+            let isGone = next.map { offloadSealing($0, in: links) } ?? false
             try write(batch, in: links)
             guard let next, !isGone else { return }
             try sealAndWrite(next, in: links)
             pump(in: links)
         } catch {
-            links.over(self, fault: error)
+            links.close(self, fault: error)
         }
     }
 
@@ -247,7 +247,7 @@ extension Link {
     }
 
     private func written(_ error: UVError?, in links: isolated PeerLinks) {
-        if let error { return links.over(self, error.description) }
+        if let error { return links.close(self, error.description) }
         pump(in: links)
     }
 }

@@ -80,7 +80,7 @@ package struct LinkMachine {
         received = batch.cipher.passed
         if let failure = batch.failure { throw failure }
         var events: [Event] = []
-        try batch.forEachText { text throws(LinkFault) in
+        try batch.forEachText { text throws(LinkProtocolError) in
             events += try streams.receive(text).map { .stream($0) }
         }
         pool.give(batch.block)

@@ -22,7 +22,7 @@ struct LinkTable {
     /// The numbers of all links, ascending.
     var numbers: [UInt64] { links.keys.sorted() }
     /// Links of others who have not proved yet that they have the cluster key.
-    var strangers: [Link] { links.values.filter { $0.peer == nil && !$0.isDialer } }
+    var pendingHandshakes: [Link] { links.values.filter { $0.peer == nil && !$0.isDialer } }
 
     /// Adds a link whose handshake has not begun; one that this node dials is found by its address.
     mutating func add(_ link: Link) {
@@ -36,7 +36,7 @@ struct LinkTable {
     mutating func remove(_ link: Link) {
         precondition(link.failure != nil, "link \(link.number) to \(link.address) is not over")
         links[link.number] = nil
-        standDown(link)
+        demote(link)
         if linkOfAddress[link.address] == link.number { linkOfAddress[link.address] = nil }
     }
 
@@ -86,7 +86,7 @@ struct LinkTable {
     }
 
     /// Lets another link to its peer take new streams, if this one did: that which has been up for longest.
-    mutating func standDown(_ link: Link) {
+    mutating func demote(_ link: Link) {
         guard let peer = link.peer, linkOfPeer[peer] == link.number else { return }
         let newest = newestBoots[peer] ?? 0
         linkOfPeer[peer] = links.values.filter { $0.peer == peer && $0.isUsable && $0.bootID >= newest }

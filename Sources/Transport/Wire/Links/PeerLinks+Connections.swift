@@ -6,12 +6,12 @@ internal import UVLoop
 
 /// Links: how they begin and end, and what is known of them.
 extension PeerLinks {
-    func accepted(_ basket: ConnectionBasket) {
-        guard let connection = basket.take() else { return }
-        guard !stopped, let remote = try? connection.remoteAddress(), makeRoomForStranger(from: remote.host),
+    func accepted(_ box: AcceptedConnection) {
+        guard let connection = box.take() else { return }
+        guard !stopped, let remote = try? connection.remoteAddress(), admitHandshake(from: remote.host),
             table.count < WireLimits.linksMax
         else {
-            journal.counted.handshakesRefused += 1
+            telemetry.counted.handshakesRefused += 1
             return  // The connection closes as its owner goes.
         }
         do {
@@ -28,17 +28,17 @@ extension PeerLinks {
     ///
     /// An address with more pending handshakes than `source` loses its oldest at once. Otherwise the victim gets some time
     /// first, so that many nodes that connect together do not evict each other.
-    private func makeRoomForStranger(from source: String) -> Bool {
-        let pending = table.strangers
+    private func admitHandshake(from source: String) -> Bool {
+        let pending = table.pendingHandshakes
         guard pending.count >= WireLimits.pendingHandshakesMax else { return true }
         var queue = EvictionQueue()
         for link in pending { queue.insert(EvictionQueue.Entry(number: link.number, source: link.address.host)) }
         guard let victim = queue.victim, let oldest = table[victim.number],
             queue.count(from: victim.source) > queue.count(from: source) + 1
-                || oldest.started.duration(to: now) >= WireLimits.patienceWithStrangers
+                || oldest.started.duration(to: now) >= WireLimits.pendingHandshakeGracePeriod
         else { return false }
-        journal.counted.handshakesTimedOut += 1
-        over(oldest, "too many handshakes wait")
+        telemetry.counted.handshakesTimedOut += 1
+        close(oldest, "too many handshakes wait")
         return true
     }
 
@@ -86,7 +86,7 @@ extension PeerLinks {
     }
 
     /// Ends a link with the error that fits how far it had come.
-    func over(_ link: Link, _ reason: String) {
+    func close(_ link: Link, _ reason: String) {
         if let peer = link.peer {
             fail(link, .linkBroken(peer: peer, reason: reason))
         } else {
@@ -95,32 +95,32 @@ extension PeerLinks {
     }
 
     /// Ends a link over what the peer sent, and counts what it was.
-    func over(_ link: Link, fault: any Error) {
+    func close(_ link: Link, fault: any Error) {
         switch fault {
-        case let fault as Handshake.Fault:
+        case let fault as Handshake.Failure:
             if fault == .wrongKey {
-                journal.counted.handshakesWithWrongKey += 1
+                telemetry.counted.handshakesWithWrongKey += 1
                 if !link.isDialer {
-                    journal.warn(
+                    telemetry.warn(
                         .connections,
                         "\(link.address.host) is refused: it has another cluster key or cluster name, or is no node; "
                             + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
                         link.address.host)
                 }
             } else if fault == .otherVersion {
-                journal.warn(
+                telemetry.warn(
                     .incompatibleVersion, "\(link.address.host) is refused: \(fault); run the same release on both nodes",
                     link.address.host)
             }
             fail(link, .handshakeFailed(address: link.address, reason: fault.description))
-        case let fault as LinkFault:
-            if fault == .damaged { journal.counted.linksDamaged += 1 } else { journal.counted.linksViolated += 1 }
+        case let fault as LinkProtocolError:
+            if fault == .damaged { telemetry.counted.linksDamaged += 1 } else { telemetry.counted.linksViolated += 1 }
             // By kind and not by its words: what a peer writes into frames must not make each line one of its own.
-            journal.warn(
+            telemetry.warn(
                 fault == .damaged ? .damagedLinks : .violatedLinks, "peer link closed: \(fault)",
                 "\(link.address), peer \(link.peer.map { "\($0)" } ?? "?")")
-            over(link, fault.description)
-        default: over(link, "\(fault)")
+            close(link, fault.description)
+        default: close(link, "\(fault)")
         }
     }
 
@@ -138,17 +138,17 @@ extension PeerLinks {
         let (ours, theirs) = (configuration.versions, link.machine.peerVersions)
         guard let version = ours.negotiate(with: theirs) else {
             let error = WireError.incompatibleVersion(address: link.address, own: ours, peer: theirs)
-            journal.warn(.incompatibleVersion, error.description, link.address.host)
+            telemetry.warn(.incompatibleVersion, error.description, link.address.host)
             // Send the last handshake message, so that the peer logs the mismatch too.
             link.pump(in: self)
             return fail(link, error)
         }
         link.establish(peer: peer, bootID: bootID, protocolVersion: version, at: now)
-        heardKeys.linkMade(
+        peerKeys.recordHandshake(
             with: link.machine.key, to: peer, at: link.address, sealing: configuration.keys.entries[0].fingerprint,
             now: now)
-        journal.counted.handshakesCompleted += 1
-        if link.isDialer { journal.noteDial(of: link.address, failure: nil) }
+        telemetry.counted.handshakesCompleted += 1
+        if link.isDialer { telemetry.recordDial(of: link.address, failure: nil) }
         if let outdated = table.choose(link, own: own) {
             fail(outdated, .linkBroken(peer: peer, reason: "the peer was restarted"))
         }
@@ -162,14 +162,14 @@ extension PeerLinks {
         guard link.failure == nil else { return }
         link.failure = error
         link.connection = nil
-        journal.counted.add(link)
+        telemetry.counted.add(link)
         table.remove(link)
         if link.peer == nil {
-            journal.counted.handshakesFailed += 1
-            if link.isDialer { journal.noteDial(of: link.address, failure: error) }
-            if link.isDialer, link.isConnected { heardKeys.dialKeys.failed(at: link.address) }
+            telemetry.counted.handshakesFailed += 1
+            if link.isDialer { telemetry.recordDial(of: link.address, failure: error) }
+            if link.isDialer, link.isConnected { peerKeys.dialKeys.failed(at: link.address) }
         } else if !link.isLeaving || !link.handles.isEmpty {
-            journal.counted.linksBroken += 1
+            telemetry.counted.linksBroken += 1
         }
         for event in link.machine.streams.fail() { handle(event, on: link) }
         link.wakeDialers()
@@ -177,12 +177,12 @@ extension PeerLinks {
     }
 
     /// Why the last attempt to connect to an address failed; nil when it did not, or is forgotten.
-    package func dialFailure(at address: PeerAddress) -> WireError? { journal.dialFailures[address] }
+    package func dialFailure(at address: PeerAddress) -> WireError? { telemetry.dialFailures[address] }
 
     /// The peer opens no more streams here: without streams there is nothing to keep the link for.
-    func peerLeaves(_ link: Link) {
+    func handleGoAway(_ link: Link) {
         link.isLeaving = true
-        table.standDown(link)
+        table.demote(link)
         guard link.handles.isEmpty, let peer = link.peer else { return }
         fail(link, .linkBroken(peer: peer, reason: "idle"))
     }
@@ -245,7 +245,7 @@ extension PeerLinks {
     /// Looks at all links again when the limit lets something pass.
     private func waitForAllowance() {
         guard !isWaitingForAllowance, let limiter else { return }
-        journal.counted.rateLimited += 1
+        telemetry.counted.rateLimited += 1
         do {
             try limitTimer?.start(after: limiter.pause + .milliseconds(1))
             isWaitingForAllowance = true
@@ -255,7 +255,7 @@ extension PeerLinks {
     }
 
     /// Links take turns at being the first.
-    func allowanceIsBack() {
+    func resumeAfterRateLimit() {
         isWaitingForAllowance = false
         let numbers = table.numbers
         let first = numbers.firstIndex { $0 > lastLimited } ?? 0
@@ -269,7 +269,7 @@ extension PeerLinks {
 
 /// Carries a connection through a closure, which cannot take over what may not be copied.
 // @unchecked: filled and emptied on the loop's thread.
-final class ConnectionBasket: @unchecked Sendable {
+final class AcceptedConnection: @unchecked Sendable {
     private var connection: TCPConnection?
 
     init(_ connection: consuming TCPConnection) { self.connection = consume connection }

@@ -103,7 +103,7 @@ final class RecordBatch: @unchecked Sendable {
         do {
             for text in texts {
                 let record = block.start + text.lowerBound - RecordCipher.lengthBytes
-                guard try cipher.open(record, textBytes: text.count) else { throw LinkFault.damaged }
+                guard try cipher.open(record, textBytes: text.count) else { throw LinkProtocolError.damaged }
             }
         } catch {
             failure = error

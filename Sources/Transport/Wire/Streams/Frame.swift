@@ -90,7 +90,7 @@ struct FrameReader {
     init(_ bytes: UnsafeRawBufferPointer) { self.bytes = bytes }
 
     /// The next frame; nil at the end.
-    mutating func next() throws(LinkFault) -> Frame? {
+    mutating func next() throws(LinkProtocolError) -> Frame? {
         guard position < bytes.count else { return nil }
         guard bytes.count - position >= FrameWriter.headerBytes else { throw .violation("a frame is cut off") }
         let code = bytes[position]
@@ -112,7 +112,7 @@ struct FrameReader {
 }
 
 /// Why a link has to be closed.
-package enum LinkFault: Error, Hashable, CustomStringConvertible {
+package enum LinkProtocolError: Error, Hashable, CustomStringConvertible {
     /// A record that is not the next one of this link.
     case damaged
     /// The peer breaks the protocol.

@@ -68,7 +68,7 @@ final class LinkStream: PeerStream {
             if entry.link.failure != nil { throw entry.ended }
             if entry.link.machine.streams.hasRoom(entry.id) {
                 guard entry.link.machine.streams.send(message, on: entry.id) else { throw entry.ended }
-                links.journal.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
+                links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
                 return entry.link.pump(in: links)
             }
             try await waitForRoom(in: links)
@@ -97,7 +97,7 @@ final class LinkStream: PeerStream {
             guard let entry = links.streams[handle] else { throw WireError.stopped }
             switch entry.link.machine.streams.take(entry.id) {
             case .message(let bytes):
-                links.journal.counted.count(service: entry.service) { $0.bytesIn += UInt64(bytes.count) }
+                links.telemetry.counted.count(service: entry.service) { $0.bytesIn += UInt64(bytes.count) }
                 entry.link.pump(in: links)  // Credit may be due.
                 return bytes
             case .end: return nil

@@ -17,7 +17,7 @@ struct MuxStream {
     var sendCredit = WireLimits.windowBytes
     var isFinishing = false
     var isFinishSent = false
-    var isInTurn = false
+    var isScheduled = false
 
     // Inbound.
     var partial: [UInt8] = []

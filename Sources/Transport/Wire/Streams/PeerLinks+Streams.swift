@@ -4,7 +4,7 @@ internal import UVLoop
 /// Streams: how they begin, and what links say of them.
 extension PeerLinks {
     /// What is said on a stream of the service while it waits; nil says nothing.
-    package typealias WaitingMessage = @Sendable (_ service: String) -> [UInt8]?
+    package typealias QueuedMessage = @Sendable (_ service: String) -> [UInt8]?
 
     /// Sets what serves the streams that peers open; without one they are reset.
     package func setHandler(_ handler: @escaping Handler) { server.handler = handler }
@@ -13,7 +13,7 @@ extension PeerLinks {
     ///
     /// The messages come before all that the handler sends, and none comes after the handler has got the stream. Until
     /// this is called nothing is said.
-    package func setWaitingMessage(_ message: @escaping WaitingMessage) { server.waitingMessage = message }
+    package func setQueuedMessage(_ message: @escaping QueuedMessage) { server.queuedMessage = message }
 
     /// Opens a stream for `service` on the link to a node, which is dialed when there is none.
     ///
@@ -40,7 +40,7 @@ extension PeerLinks {
         else {
             throw WireError.tooManyStreams(peer: peer, streamsMax: WireLimits.streamsMax)
         }
-        journal.counted.count(service: service) { $0.streamsOpened += 1 }
+        telemetry.counted.count(service: service) { $0.streamsOpened += 1 }
         let stream = register(id, on: link, service: service, priority).stream
         link.pump(in: self)
         return stream
@@ -77,7 +77,7 @@ extension PeerLinks {
         case .readable(let id): link.handles[id].map { streams[$0]?.wakeReader() }
         case .writable(let id): link.handles[id].map { streams[$0]?.wakeWriters() }
         case .pinged, .ponged: break  // `pump` sends the pong; hearing anything is proof of life.
-        case .goAway: peerLeaves(link)
+        case .goAway: handleGoAway(link)
         }
     }
 
@@ -86,9 +86,9 @@ extension PeerLinks {
             link.machine.streams.reset(id)
             return
         }
-        journal.counted.count(service: service) { $0.streamsAccepted += 1 }
+        telemetry.counted.count(service: service) { $0.streamsAccepted += 1 }
         let (stream, handle) = register(id, on: link, service: service, priority)
-        let accepted = UnservedStream(service: service, priority: priority, peer: peer, stream: stream)
+        let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream)
         server.accept(accepted, as: handle, in: self)
     }
 }

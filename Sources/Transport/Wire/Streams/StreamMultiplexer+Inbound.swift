@@ -4,14 +4,14 @@ internal import DequeModule
 /// Frames in: everything here comes from a peer that has the key, and may still be wrong.
 extension StreamMultiplexer {
     /// Takes the frames of an opened record.
-    package mutating func receive(_ record: UnsafeRawBufferPointer) throws(LinkFault) -> [Event] {
+    package mutating func receive(_ record: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event] {
         var reader = FrameReader(record)
         var events: [Event] = []
         while let frame = try reader.next() { events += try receive(frame) }
         return events
     }
 
-    private mutating func receive(_ frame: FrameReader.Frame) throws(LinkFault) -> [Event] {
+    private mutating func receive(_ frame: FrameReader.Frame) throws(LinkProtocolError) -> [Event] {
         let (id, data) = (frame.stream, frame.data)
         switch frame.type {
         case .open: return try peerOpened(id, data)
@@ -37,7 +37,7 @@ extension StreamMultiplexer {
         }
     }
 
-    private mutating func peerOpened(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkFault) -> [Event] {
+    private mutating func peerOpened(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event] {
         guard id % 2 != ownParity, id > lastPeer else { throw .violation("stream \(id) opened after \(lastPeer)") }
         guard let priority = data.first.flatMap(StreamPriority.init(rawValue:)) else {
             throw .violation("a stream of unknown priority")
@@ -62,7 +62,7 @@ extension StreamMultiplexer {
     /// A part of a message, of which `rest` bytes are still to come.
     private mutating func dataReceived(
         _ id: UInt32, _ data: UnsafeRawBufferPointer, rest: Int
-    ) throws(LinkFault) -> [Event] {
+    ) throws(LinkProtocolError) -> [Event] {
         guard var stream = streams.removeValue(forKey: id) else {
             try checkKnown(id)
             return []  // Sent before the peer knew of the reset.
@@ -100,7 +100,7 @@ extension StreamMultiplexer {
         return [.readable(stream: id)]
     }
 
-    private mutating func peerFinished(_ id: UInt32) throws(LinkFault) -> [Event] {
+    private mutating func peerFinished(_ id: UInt32) throws(LinkProtocolError) -> [Event] {
         guard let stream = streams[id] else {
             try checkKnown(id)
             return []
@@ -112,7 +112,7 @@ extension StreamMultiplexer {
         return [.readable(stream: id)]
     }
 
-    private mutating func creditReceived(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkFault) -> [Event] {
+    private mutating func creditReceived(_ id: UInt32, _ data: UnsafeRawBufferPointer) throws(LinkProtocolError) -> [Event] {
         guard data.count == 4 else { throw .violation("credit of \(data.count) bytes") }
         let credit = FrameReader.number(data, at: 0, bytes: 4)
         guard var stream = streams.removeValue(forKey: id) else {
@@ -122,11 +122,11 @@ extension StreamMultiplexer {
         defer { streams[id] = stream }
         stream.sendCredit += Int(credit)
         guard stream.sendCredit <= WireLimits.windowBytes else { throw .violation("credit beyond the window") }
-        giveTurn(&stream, id)
+        schedule(&stream, id)
         return []
     }
 
-    private func checkKnown(_ id: UInt32) throws(LinkFault) {
+    private func checkKnown(_ id: UInt32) throws(LinkProtocolError) {
         let isKnown = id != 0 && (id % 2 == ownParity ? id < nextOwn : id <= lastPeer)
         guard isKnown else { throw .violation("stream \(id) was never opened") }
     }

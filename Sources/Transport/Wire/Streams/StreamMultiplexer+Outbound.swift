@@ -14,7 +14,7 @@ extension StreamMultiplexer {
         var events: [Event] = []
         while record.room >= Self.roomForData, let (id, priority) = turns.next(allowsBulk: bulkAllowance > 0) {
             guard var stream = streams.removeValue(forKey: id) else { continue }
-            stream.isInTurn = false
+            stream.isScheduled = false
             let queued = stream.queuedBytes
             appendFrame(of: &stream, id, to: &record)
             let sent = queued - stream.queuedBytes
@@ -22,7 +22,7 @@ extension StreamMultiplexer {
             if queued >= WireLimits.sendBufferBytes, stream.queuedBytes < WireLimits.sendBufferBytes {
                 events.append(.writable(stream: id))
             }
-            giveTurn(&stream, id)
+            schedule(&stream, id)
             streams[id] = stream
             finishIfAbandoned(id)
         }

@@ -27,7 +27,7 @@ package struct StreamMultiplexer {
         case nothingYet
     }
 
-    enum OpenFault: Error {
+    enum OpenError: Error {
         case tooMany
     }
 
@@ -46,7 +46,7 @@ package struct StreamMultiplexer {
     var ownCount = 0
     var control = Deque<ControlFrame>()
     var owedCredits = Deque<UInt32>()
-    var turns = TurnQueues()
+    var turns = StreamScheduler()
     /// The newest ping that waits for its pong: one answer is enough.
     var owedPong: [UInt8]?
     var owedResets = 0
@@ -72,7 +72,7 @@ package struct StreamMultiplexer {
 
     mutating func open(
         service: String, priority: StreamPriority = .control, traceparent: String = ""
-    ) throws(OpenFault) -> UInt32 {
+    ) throws(OpenError) -> UInt32 {
         guard ownCount < WireLimits.streamsMax, nextOwn < UInt32.max - 2 else { throw .tooMany }
         let id = nextOwn
         nextOwn += 2
@@ -96,14 +96,14 @@ package struct StreamMultiplexer {
         guard !stream.isReset, !stream.isFinishing else { return false }
         stream.queue.append(message)
         stream.queuedBytes += message.count
-        giveTurn(&stream, id)
+        schedule(&stream, id)
         return true
     }
 
     mutating func finish(_ id: UInt32) {
         guard var stream = streams.removeValue(forKey: id) else { return }
         stream.isFinishing = true
-        giveTurn(&stream, id)
+        schedule(&stream, id)
         streams[id] = stream
     }
 
@@ -166,9 +166,9 @@ package struct StreamMultiplexer {
     /// The stream holds so much more for its reader.
     mutating func hold(_ difference: Int) { held += difference }
 
-    mutating func giveTurn(_ stream: inout MuxStream, _ id: UInt32) {
-        guard !stream.isInTurn, stream.canSendFrame else { return }
-        stream.isInTurn = true
+    mutating func schedule(_ stream: inout MuxStream, _ id: UInt32) {
+        guard !stream.isScheduled, stream.canSendFrame else { return }
+        stream.isScheduled = true
         turns.append(id, stream.priority)
     }
 

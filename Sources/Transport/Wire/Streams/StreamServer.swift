@@ -9,12 +9,12 @@ internal import UVLoop
 final class StreamServer {
     /// Without one, streams of peers are reset.
     var handler: PeerLinks.Handler?
-    var waitingMessage: PeerLinks.WaitingMessage?
+    var queuedMessage: PeerLinks.QueuedMessage?
     /// Fires `pulse`.
-    var pulseTimer: LoopTimer?
-    private var isPulsing = false
+    var keepaliveTimer: LoopTimer?
+    private var isKeepaliveScheduled = false
     private var slots: ServingSlots
-    private var unserved: [UInt64: UnservedStream] = [:]
+    private var unserved: [UInt64: PendingStream] = [:]
     /// Handlers at work, so that the node's end can wait for them.
     private var serving: [UInt64: Task<Void, Never>] = [:]
 
@@ -23,7 +23,7 @@ final class StreamServer {
 
     /// Forgets the streams that wait and cancels the handlers at work, which are returned.
     func stop() -> [Task<Void, Never>] {
-        pulseTimer = nil
+        keepaliveTimer = nil
         unserved = [:]
         let tasks = Array(serving.values)
         for task in tasks { task.cancel() }
@@ -31,18 +31,18 @@ final class StreamServer {
     }
 
     /// Serves a stream now, or lets it wait for its turn.
-    func accept(_ accepted: UnservedStream, as handle: UInt64, in links: isolated PeerLinks) {
+    func accept(_ accepted: PendingStream, as handle: UInt64, in links: isolated PeerLinks) {
         if slots.admit(handle, accepted.priority) {
             serve(accepted, in: links)
         } else {
-            links.journal.counted.servesDelayed += 1
+            links.telemetry.counted.servesDelayed += 1
             unserved[handle] = accepted
-            sayWaiting(handle, in: links)
-            startPulsing(in: links)
+            sendKeepalive(handle, in: links)
+            scheduleKeepalive(in: links)
         }
     }
 
-    private func serve(_ accepted: consuming UnservedStream, in links: isolated PeerLinks) {
+    private func serve(_ accepted: consuming PendingStream, in links: isolated PeerLinks) {
         guard let handler, !links.stopped else { return }
         let (service, priority, peer, stream) = (accepted.service, accepted.priority, accepted.peer, accepted.stream)
         let number = links.nextNumber()
@@ -69,29 +69,29 @@ final class StreamServer {
     // MARK: Streams that wait
 
     /// Queues the word on the stream; the caller lets the link send.
-    private func sayWaiting(_ handle: UInt64, in links: isolated PeerLinks) {
+    private func sendKeepalive(_ handle: UInt64, in links: isolated PeerLinks) {
         guard let entry = links.streams[handle], entry.link.failure == nil,
-            let message = waitingMessage?(entry.service), entry.link.machine.streams.hasRoom(entry.id),
+            let message = queuedMessage?(entry.service), entry.link.machine.streams.hasRoom(entry.id),
             entry.link.machine.streams.send(message, on: entry.id)
         else { return }
-        links.journal.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
+        links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
     }
 
     /// Says on all streams that wait that they still do.
-    func pulse(in links: isolated PeerLinks) {
-        isPulsing = false
+    func sendKeepalives(in links: isolated PeerLinks) {
+        isKeepaliveScheduled = false
         for handle in Array(unserved.keys) {
-            sayWaiting(handle, in: links)
+            sendKeepalive(handle, in: links)
             if let link = links.streams[handle]?.link { link.pump(in: links) }
         }
-        startPulsing(in: links)
+        scheduleKeepalive(in: links)
     }
 
-    private func startPulsing(in links: isolated PeerLinks) {
-        guard !isPulsing, !unserved.isEmpty, !links.stopped else { return }
+    private func scheduleKeepalive(in links: isolated PeerLinks) {
+        guard !isKeepaliveScheduled, !unserved.isEmpty, !links.stopped else { return }
         do {
-            try pulseTimer?.start(after: links.configuration.times.waitingPulse)
-            isPulsing = true
+            try keepaliveTimer?.start(after: links.configuration.times.queuedKeepaliveInterval)
+            isKeepaliveScheduled = true
         } catch {
             links.logger.error("cannot tell peers that their streams wait", metadata: ["error": "\(error)"])
         }
@@ -99,7 +99,7 @@ final class StreamServer {
 }
 
 /// A stream that a peer opened and no handler has yet.
-struct UnservedStream {
+struct PendingStream {
     let service: String
     let priority: StreamPriority
     let peer: PeerID

@@ -6,7 +6,7 @@ package import ClusterModel
 /// It answers for the service `_peerbuild._udp.local` with an instance that is named after the node's id, so that names are
 /// unique without probing for them, and asks for the others' ever more seldom. What it finds is a hint like any seed: who
 /// lacks the cluster's key is not heard. Give each event with the present time and carry out the effects in order.
-package struct LinkBeacon: Sendable {
+package struct MDNSResponder: Sendable {
     package enum Event: Sendable {
         case start
         /// A datagram of the group, and the port that it came from.
@@ -76,7 +76,7 @@ package struct LinkBeacon: Sendable {
         guard !hasStopped else { return effects }
         switch event {
         case .start:
-            let delay = chance()
+            let delay = randomDelay()
             queryAt = now + delay
             announceAt = now + delay
         case .datagram(let bytes, let port): receive(bytes, port, at: now)
@@ -92,7 +92,7 @@ package struct LinkBeacon: Sendable {
         return effects
     }
 
-    private mutating func chance() -> Duration {
+    private mutating func randomDelay() -> Duration {
         .milliseconds(Self.answerDelay.lowerBound + Int(random.next() >> 33) % Self.answerDelay.count)
     }
 
@@ -113,7 +113,7 @@ package struct LinkBeacon: Sendable {
         }
         let count = found.count
         found = found.filter { $0.value.until > now }
-        if found.count != count { tell() }
+        if found.count != count { reportFound() }
     }
 
     // MARK: Messages
@@ -159,12 +159,12 @@ package struct LinkBeacon: Sendable {
         if message.isResponse {
             // Of another port it is no multicast DNS (section 6).
             if port == Self.port { learn(message.records, at: now) }
-        } else if asksForUs(message), answerAt == nil {
-            answerAt = now + chance()
+        } else if needsResponse(message), answerAt == nil {
+            answerAt = now + randomDelay()
         }
     }
 
-    private func asksForUs(_ query: DNSMessage) -> Bool {
+    private func needsResponse(_ query: DNSMessage) -> Bool {
         let kinds: Set<UInt16> = [DNSMessage.Kind.ptr.rawValue, 255]
         let isAsked = query.questions.contains {
             $0.name == Self.service && kinds.contains($0.kind) || $0.name == instance
@@ -182,29 +182,29 @@ package struct LinkBeacon: Sendable {
             guard case .address(let bytes) = record.content else { continue }
             hosts[record.name, default: []].append(bytes)
         }
-        var isNews = false
+        var hasChanged = false
         for record in records where record.name != instance && Self.isInstance(record.name) {
             guard case .service(let target, let port) = record.content, port > 0 else { continue }
             guard record.lifetime > 0 else {
-                isNews = found.removeValue(forKey: record.name) != nil || isNews
+                hasChanged = found.removeValue(forKey: record.name) != nil || hasChanged
                 continue
             }
             let known = hosts[target, default: []].prefix(Self.addressesMax).compactMap { bytes in
                 IPAddressText.text(of: bytes).map { PeerAddress(host: $0, port: port) }
             }
             guard !known.isEmpty, found[record.name] != nil || found.count < Self.foundMax else { continue }
-            isNews = isNews || found[record.name]?.addresses != known
+            hasChanged = hasChanged || found[record.name]?.addresses != known
             let seconds = Int64(min(record.lifetime, Self.lifetime))
             found[record.name] = Found(addresses: known, until: now + .seconds(seconds))
         }
-        if isNews { tell() }
+        if hasChanged { reportFound() }
     }
 
     private static func isInstance(_ name: DNSName) -> Bool {
         name.labels.count == service.labels.count + 1 && Array(name.labels.dropFirst()) == service.labels
     }
 
-    private mutating func tell() {
+    private mutating func reportFound() {
         effects.append(.found(found.values.flatMap(\.addresses).sorted()))
     }
 }

@@ -2,7 +2,7 @@ package import ClusterModel
 internal import UVLoop
 
 /// What a TCP connection to a node's address brought: evidence about a member that does not answer datagrams.
-package enum ConnectEvidence: Sendable, Hashable {
+package enum TCPProbeResult: Sendable, Hashable {
     /// The host answers, but nothing listens there: the process is gone.
     case refused
     /// The kernel took the connection, but no handshake came back in time: the process is stopped or overloaded.
@@ -17,46 +17,46 @@ package enum ConnectEvidence: Sendable, Hashable {
 
 extension PeerLinks {
     /// Evidence connections at once; more are told `silent` after no try at all, which accuses nobody.
-    static let evidenceMax = 64
+    static let probesMax = 64
 
     /// Dials `address` anew, for evidence only, and says what came of it within `wait`.
-    package func connectEvidence(at address: PeerAddress, within wait: Duration) async -> ConnectEvidence {
-        guard !stopped, listener != nil, evidences.count < Self.evidenceMax else { return .silent }
+    package func probeTCP(at address: PeerAddress, within wait: Duration) async -> TCPProbeResult {
+        guard !stopped, listener != nil, probes.count < Self.probesMax else { return .silent }
         let number = nextNumber()
         do {
             let machine = try LinkMachine(role: .dialer, configuration: handshakeConfiguration(for: address))
             let connection = try TCPConnection(loop: loop)
             let timer = try LoopTimer(loop: loop) { [weak self] in
-                self?.assumeIsolated { $0.endEvidence(number, nil) }
+                self?.assumeIsolated { $0.finishProbe(number, nil) }
             }
-            let probe = EvidenceProbe(number: number, machine: machine, connection: connection, timer: timer)
-            evidences[number] = probe
+            let probe = TCPProbe(number: number, machine: machine, connection: connection, timer: timer)
+            probes[number] = probe
             try probe.dial(address, within: wait, in: self)
-            return await withCheckedContinuation { probe.tell($0) }
+            return await withCheckedContinuation { probe.notify($0) }
         } catch {
-            evidences[number] = nil
+            probes[number] = nil
             return .unreachable
         }
     }
 
     /// Ends a probe; without an outcome its time is up.
-    func endEvidence(_ number: UInt64, _ outcome: ConnectEvidence?) {
-        evidences.removeValue(forKey: number)?.finish(outcome)
+    func finishProbe(_ number: UInt64, _ outcome: TCPProbeResult?) {
+        probes.removeValue(forKey: number)?.finish(outcome)
     }
 }
 
 /// One connection for evidence: it goes as far as the peer's answer to a handshake.
 ///
 /// Lives on the loop's thread.
-final class EvidenceProbe {
+final class TCPProbe {
     /// Names the probe within the node.
     private let number: UInt64
     private var machine: LinkMachine
     private var connection: TCPConnection?
     private var timer: LoopTimer?
     private var isConnected = false
-    private var waiter: CheckedContinuation<ConnectEvidence, Never>?
-    private var outcome: ConnectEvidence?
+    private var waiter: CheckedContinuation<TCPProbeResult, Never>?
+    private var outcome: TCPProbeResult?
 
     /// `timer` ends the probe without an outcome.
     init(number: UInt64, machine: LinkMachine, connection: consuming TCPConnection, timer: consuming LoopTimer) {
@@ -72,47 +72,47 @@ final class EvidenceProbe {
         // The word has to be there before the requester's patience ends, not with it: timers and hops take a while.
         try timer?.start(after: wait * 3 / 4)
         try connection?.connect(to: SocketAddress(address)) { [weak links] error in
-            links?.assumeIsolated { $0.evidences[number]?.connected(error, in: $0) }
+            links?.assumeIsolated { $0.probes[number]?.connected(error, in: $0) }
         }
     }
 
     private func connected(_ error: UVError?, in links: isolated PeerLinks) {
-        if let error { return links.endEvidence(number, error.isConnectionRefused ? .refused : .unreachable) }
+        if let error { return links.finishProbe(number, error.isConnectionRefused ? .refused : .unreachable) }
         isConnected = true
         let number = number
         do {
             try connection?.startReading { [weak links] event in
-                links?.assumeIsolated { $0.evidences[number]?.read(event, in: $0) }
+                links?.assumeIsolated { $0.probes[number]?.read(event, in: $0) }
             }
             let hello = machine.takeHandshakeOutput()
             try connection?.write(hello) { _ in }
         } catch {
-            links.endEvidence(number, .unreachable)
+            links.finishProbe(number, .unreachable)
         }
     }
 
     private func read(_ event: TCPConnection.ReadEvent, in links: isolated PeerLinks) {
         guard case .bytes(let bytes) = event else {
             // Closed before it said who it is: nobody of this cluster, or one that cannot take more links.
-            return links.endEvidence(number, .accepted)
+            return links.finishProbe(number, .accepted)
         }
         do {
             for case .established(let peer, let bootID) in try machine.receive(bytes) {
-                return links.endEvidence(number, .answered(peer: peer, bootID: bootID))
+                return links.finishProbe(number, .answered(peer: peer, bootID: bootID))
             }
         } catch {
-            links.endEvidence(number, .accepted)
+            links.finishProbe(number, .accepted)
         }
     }
 
     /// Tells `continuation` the outcome, now or when there is one.
-    func tell(_ continuation: CheckedContinuation<ConnectEvidence, Never>) {
+    func notify(_ continuation: CheckedContinuation<TCPProbeResult, Never>) {
         if let outcome { return continuation.resume(returning: outcome) }
         waiter = continuation
     }
 
     /// Closes the connection; nil says that the time is up.
-    func finish(_ outcome: ConnectEvidence?) {
+    func finish(_ outcome: TCPProbeResult?) {
         let outcome = outcome ?? (isConnected ? .accepted : .silent)
         connection = nil
         timer = nil

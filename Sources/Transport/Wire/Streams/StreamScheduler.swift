@@ -2,11 +2,11 @@ internal import ClusterModel
 internal import DequeModule
 
 /// Which stream sends the next frame: the most urgent first, in turn among equals, and nobody for ever last.
-struct TurnQueues {
+struct StreamScheduler {
     /// After so many frames of more urgent streams, one of the least urgent goes.
     ///
     /// Large enough that urgent streams keep 15 of 16 parts of a full link, small enough that others never look dead.
-    static let patience = 16
+    static let starvationLimit = 16
 
     private var queues = StreamPriority.allCases.map { _ in Deque<UInt32>() }
     /// Frames that went while somebody less urgent waited.
@@ -28,7 +28,7 @@ struct TurnQueues {
         let chosen: StreamPriority
         if first == last {
             chosen = first
-        } else if passedOver >= Self.patience {
+        } else if passedOver >= Self.starvationLimit {
             passedOver = 0
             chosen = last
         } else {

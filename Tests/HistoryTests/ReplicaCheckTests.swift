@@ -9,7 +9,7 @@ import Testing
 @testable import History
 
 /// Copies of records as nodes come and go.
-struct CopyCheckTests {
+struct ReplicaCheckTests {
     private static func record(_ reference: String, created: Int64) -> HistoryEntry {
         var entry = HistoryEntry(reference: reference, created: created)
         entry.completed = created + 1
@@ -27,26 +27,26 @@ struct CopyCheckTests {
             Self.record("old", created: 1), Self.record("new", created: 5), Self.record("shared", created: 2),
             HistoryEntry(reference: "running", created: 6), Self.deleted("gone", at: 7),
         ]
-        let check = CopyCheck(own: own, others: [[], [Self.record("shared", created: 2)]])
-        #expect(check.lonely == ["new", "old"] && check.outdated.isEmpty)
+        let check = ReplicaCheck(own: own, others: [[], [Self.record("shared", created: 2)]])
+        #expect(check.unreplicated == ["new", "old"] && check.outdated.isEmpty)
     }
 
     @Test func `an earlier build of the same name is no copy`() {
-        let check = CopyCheck(own: [Self.record("a", created: 9)], others: [[Self.record("a", created: 1)]])
-        #expect(check.lonely == ["a"] && check.outdated.isEmpty)
+        let check = ReplicaCheck(own: [Self.record("a", created: 9)], others: [[Self.record("a", created: 1)]])
+        #expect(check.unreplicated == ["a"] && check.outdated.isEmpty)
     }
 
     @Test func `a node that was away learns of deletions and pins`() {
         var pinned = Self.record("pinned", created: 2)
         pinned.generation = 1
         let own = [Self.record("deleted", created: 1), Self.record("pinned", created: 2)]
-        let check = CopyCheck(own: own, others: [own, [Self.deleted("deleted", at: 3), pinned]])
-        #expect(check.lonely.isEmpty && check.outdated == ["pinned", "deleted"])
+        let check = ReplicaCheck(own: own, others: [own, [Self.deleted("deleted", at: 3), pinned]])
+        #expect(check.unreplicated.isEmpty && check.outdated == ["pinned", "deleted"])
     }
 
     @Test func `a check is due once the live nodes have stayed others than before for one turn`() {
         let (one, two): (Set, Set) = ([PeerID(rawValue: 1)], [PeerID(rawValue: 1), PeerID(rawValue: 2)])
-        var turns = CopyTurns()
+        var turns = ReplicaCheckSchedule()
         #expect([two, two].map { turns.isDue($0) } == [false, true])
         turns.done(two)
         // A node that is back within a turn has not lost its records.

@@ -3,7 +3,7 @@
 /// What an order does to the ring is shared and merges (`KeyRing`). Two orders that contradict each other, given on two
 /// sides of a partition, end the same everywhere: of two keys that were both told to seal, the one of the newer order does;
 /// a removal outweighs any use, unless it would leave no key at all.
-package enum KeyOrder<Key: RingKey>: Sendable {
+package enum KeyCommand<Key: RingKey>: Sendable {
     /// Opens from now on.
     case install(Key)
     /// Seals from now on.
@@ -22,28 +22,28 @@ package enum KeyStep: String, Sendable {
 }
 
 /// Why an order was not carried out, or not everywhere.
-package enum KeyOrderError: Error, Hashable, Sendable, CustomStringConvertible {
+package enum KeyCommandError: Error, Hashable, Sendable, CustomStringConvertible {
     case ring(KeyRingError)
     /// Another order is under way at this node.
     case busy
-    case notEverywhere(KeyStep, members: [String])
+    case notPropagated(KeyStep, members: [String])
     /// An order given elsewhere lets a key seal that this rotation was to replace.
     case overruled(by: KeyFingerprint)
     /// The ring could not be written down.
-    case notKept
+    case notPersisted
 
     package var description: String {
         switch self {
         case .ring(let error): "\(error)"
         case .busy: "this node is changing the keys already; wait for it, see `peerbuild keys list`"
-        case .notEverywhere(let step, let members):
+        case .notPropagated(let step, let members):
             "\(step.rawValue): these members do not show the new key set yet: \(members.joined(separator: ", ")). "
                 + "Nothing is lost: they get it when they answer again. Check them with `peerbuild status`, "
                 + "then repeat the command"
         case .overruled(let key):
             "another command chose key \(key) for encryption during this rotation; nothing was removed. "
                 + "See `peerbuild keys list`, then repeat the command"
-        case .notKept:
+        case .notPersisted:
             "the key ring could not be written below the node's root; nothing was changed, see the node's log"
         }
     }

@@ -2,9 +2,9 @@ internal import ClusterModel
 internal import Interfaces
 
 /// What a node has to do about its records, now that it knows what the other live nodes have.
-struct CopyCheck: Hashable {
+struct ReplicaCheck: Hashable {
     /// References of records that no other live node has, the newest first.
-    private(set) var lonely: [String] = []
+    private(set) var unreplicated: [String] = []
     /// References on which another node has a later word: a deletion or a pin that this node has missed.
     private(set) var outdated: [String] = []
 
@@ -18,7 +18,7 @@ struct CopyCheck: Hashable {
             } else if !entry.isDeleted, entry.completed != nil,
                 other?.created != entry.created || other?.completed == nil
             {
-                lonely.append(entry.reference)
+                unreplicated.append(entry.reference)
             }
         }
     }
@@ -27,7 +27,7 @@ struct CopyCheck: Hashable {
 /// Says when it is time for a `CopyCheck`: the set of live nodes has changed, and has stayed as it is for one turn.
 ///
 /// A node that only restarts is back by then, with its records.
-struct CopyTurns {
+struct ReplicaCheckSchedule {
     private var seen: Set<PeerID>?
     private var checked: Set<PeerID>?
 

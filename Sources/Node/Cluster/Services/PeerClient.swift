@@ -9,13 +9,13 @@ internal import SwiftProtobuf
 internal import Telemetry
 
 /// Short questions to a peer: one message there, one back.
-package struct PeerCalls: Sendable {
+package struct PeerClient: Sendable {
     /// How long a peer may take to answer a short question before it counts as not answering.
     package static let defaultTimeout = Duration.seconds(5)
     /// Offers are only advice: a slow one is not waited for.
-    package static let offerLimit = Duration.seconds(1)
+    package static let offerTimeout = Duration.seconds(1)
     /// A content digest may read a large tree's manifests.
-    static let contentLimit = Duration.seconds(120)
+    static let contentTimeout = Duration.seconds(120)
 
     let dialer: any PeerDialer
 
@@ -39,7 +39,7 @@ package struct PeerCalls: Sendable {
     /// What it would cost the peer to run on `layers`, of which the first `primary` are the primary input.
     package func offer(
         _ layers: [LayerDescriptor], primary: Int, step: SlotRequest? = nil, at peer: PeerID,
-        within limit: Duration = Self.offerLimit
+        within limit: Duration = Self.offerTimeout
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = layers.map(PeerMessage.layer)
@@ -56,7 +56,7 @@ package struct PeerCalls: Sendable {
         var request = Peerbuild_Peer_V1_TimesRequest()
         (request.observed, request.wanted) = (observed, wanted)
         return try await dialer.call(
-            .times, at: peer, request, timeout: Self.offerLimit, returning: Peerbuild_Peer_V1_TimesResponse.self
+            .times, at: peer, request, timeout: Self.offerTimeout, returning: Peerbuild_Peer_V1_TimesResponse.self
         ).known
     }
 
@@ -68,7 +68,7 @@ package struct PeerCalls: Sendable {
             $0.selections = selections.map(PeerMessage.selection)
         }
         let answer: Peerbuild_Peer_V1_ContentResponse = try await dialer.call(
-            .content, at: peer, request, timeout: Self.contentLimit)
+            .content, at: peer, request, timeout: Self.contentTimeout)
         guard answer.error.isEmpty else { throw VertexFailure(answer.error) }
         return try PeerMessage.digest(answer.digest)
     }
@@ -102,7 +102,7 @@ package struct PeerCalls: Sendable {
         let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
         do {
             let _: Google_Protobuf_Empty = try await dialer.call(
-                .corruption, at: peer, request, timeout: Self.contentLimit)
+                .corruption, at: peer, request, timeout: Self.contentTimeout)
         } catch {
             logger.info(
                 "cannot report corrupt data to its holder",

@@ -12,20 +12,20 @@ typealias HistoryRequest = Peerbuild_Peer_V1_HistoryRequest
 typealias HistoryResponse = Peerbuild_Peer_V1_HistoryResponse
 
 /// The client side of the `history` service.
-struct HistoryPeers: Sendable {
+struct HistoryClient: Sendable {
     /// A node that does not answer in this time has nothing to say: clients wait for the slowest.
-    static let answerLimit = Duration.seconds(3)
+    static let responseTimeout = Duration.seconds(3)
     /// For a copy with all its blobs.
-    static let copyLimit = Duration.seconds(120)
+    static let replicationTimeout = Duration.seconds(120)
     /// What a build leaves behind at most; its log is what is long, and a build's own log is bounded far below.
-    static let copyBytesMax: Int64 = 256 << 20
+    static let replicaBytesMax: Int64 = 256 << 20
     /// Nodes that are asked where they listen for clients, and addresses that count of each.
     static let coordinatorsMax = 8
 
     /// The maximum number of build references in one request.
     static let referencesMax = 64
     /// The maximum number of blob or log bytes in one message.
-    static let pieceBytesMax = PeerStreamLimits.messageBytesMax - 16
+    static let chunkBytesMax = PeerStreamLimits.messageBytesMax - 16
 
     let dialer: any PeerDialer
     let logger: Logger
@@ -38,7 +38,7 @@ struct HistoryPeers: Sendable {
 
     /// The answer of each live node that gives one; `marks` are those of earlier answers.
     func outlines(since marks: [PeerID: UInt64]) async -> [(peer: PeerID, answer: Answer)] {
-        await askAll { peer, stream in
+        await callAll { peer, stream in
             // 0 is no mark.
             let known = marks[peer] ?? 0
             try await stream.send(HistoryRequest.with { $0.outlines = known })
@@ -51,7 +51,7 @@ struct HistoryPeers: Sendable {
 
     /// What each live node has of at most `referencesMax` references.
     func entries(of references: [String]) async -> [(peer: PeerID, answer: [HistoryEntry])] {
-        await askAll { _, stream in
+        await callAll { _, stream in
             try await stream.send(HistoryRequest.with { $0.entries.references = references })
             return try await Self.entries(on: stream, atMost: references.count)
         }
@@ -68,7 +68,7 @@ struct HistoryPeers: Sendable {
 
     /// Whether a live node knows the reference, after all have done what `request` says.
     func change(_ request: HistoryRequest.OneOf_Request) async -> Bool {
-        await askAll { _, stream in
+        await callAll { _, stream in
             try await stream.send(HistoryRequest.with { $0.request = request })
             return try await stream.receive(HistoryResponse.self).found
         }.contains { $0.answer }
@@ -76,7 +76,7 @@ struct HistoryPeers: Sendable {
 
     /// The length of a blob and a node that has it.
     func find(_ blob: Digest) async -> (size: Int64, holder: PeerID)? {
-        let answers = await askAll { _, stream in
+        let answers = await callAll { _, stream in
             try await Self.piece(of: blob, from: 0, count: 0, on: stream).size
         }
         return answers.first.map { ($0.answer, $0.peer) }
@@ -84,7 +84,7 @@ struct HistoryPeers: Sendable {
 
     /// A part of a blob of another node; its bytes are not checked before the client has all of them.
     func read(_ blob: Digest, from offset: Int64, count: Int, at peer: PeerID) async throws -> [UInt8] {
-        try await dialer.withStream(.history, to: peer, timeout: Self.answerLimit) { stream in
+        try await dialer.withStream(.history, to: peer, timeout: Self.responseTimeout) { stream in
             try await Self.piece(of: blob, from: offset, count: count, on: stream).bytes
         }
     }
@@ -92,7 +92,7 @@ struct HistoryPeers: Sendable {
     private static func piece(
         of blob: Digest, from offset: Int64, count: Int, on stream: any PeerStream
     ) async throws -> (size: Int64, bytes: [UInt8]) {
-        let count = min(count, Self.pieceBytesMax)
+        let count = min(count, Self.chunkBytesMax)
         try await stream.send(
             HistoryRequest.with {
                 $0.read = .with { ($0.digest, $0.offset, $0.count) = (Data(blob.bytes), max(0, offset), Int64(count)) }
@@ -105,14 +105,14 @@ struct HistoryPeers: Sendable {
     }
 
     /// Gives a record with its blobs to another node.
-    func copy(_ entry: HistoryEntry, from blobs: ContentStore, to peer: PeerID) async throws {
-        try await dialer.withStream(.history, to: peer, priority: .prefetch, timeout: Self.copyLimit) { stream in
+    func replicate(_ entry: HistoryEntry, from blobs: ContentStore, to peer: PeerID) async throws {
+        try await dialer.withStream(.history, to: peer, priority: .prefetch, timeout: Self.replicationTimeout) { stream in
             try await stream.send(HistoryRequest.with { $0.store = Data(entry.encoded()) })
             for blob in entry.blobs {
                 let reader = try blobs.reader(of: blob.digest)
                 var offset: Int64 = 0
                 while offset < blob.size {
-                    let piece = try reader.bytes(at: offset, count: Self.pieceBytesMax)
+                    let piece = try reader.bytes(at: offset, count: Self.chunkBytesMax)
                     guard !piece.isEmpty else { throw PeerCallError.malformed("a blob that ended early") }
                     try await stream.send(piece)
                     offset += Int64(piece.count)
@@ -141,7 +141,7 @@ struct HistoryPeers: Sendable {
     /// Where some nodes in service listen for clients; each call chooses others, so that builds spread.
     func clientAddresses() async -> [(id: String, address: String)] {
         let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.coordinatorsMax))
-        let answers = await askAll(members) { _, stream -> [String] in
+        let answers = await callAll(members) { _, stream -> [String] in
             try await stream.send(HistoryRequest.with { $0.addresses = true })
             return try await stream.receive(HistoryResponse.self).addresses.prefix(Self.coordinatorsMax).map {
                 String(decoding: $0.utf8.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self)
@@ -163,7 +163,7 @@ struct HistoryPeers: Sendable {
     // MARK: Calls
 
     /// The answers of the live nodes that have one, or of some `members`, in the order of their coming.
-    private func askAll<Answer: Sendable>(
+    private func callAll<Answer: Sendable>(
         _ members: [Member]? = nil,
         _ body: @escaping @Sendable (PeerID, any PeerStream) async throws -> Answer
     ) async -> [(peer: PeerID, answer: Answer)] {
@@ -171,7 +171,7 @@ struct HistoryPeers: Sendable {
             for member in members ?? dialer.livePeers {
                 group.addTask {
                     do {
-                        let answer = try await dialer.withStream(.history, to: member.id, timeout: Self.answerLimit) {
+                        let answer = try await dialer.withStream(.history, to: member.id, timeout: Self.responseTimeout) {
                             try await body(member.id, $0)
                         }
                         return (member.id, answer)

@@ -4,7 +4,7 @@ internal import Logging
 /// What the peer plane counts, and its warnings: one line per cause and minute, with how many were left out.
 ///
 /// Datagrams and links share one. Lives on the loop's thread.
-final class LinkJournal {
+final class LinkTelemetry {
     let logger: Logger
     private let clusterName: String
     var counted = LinkCounters()
@@ -19,7 +19,7 @@ final class LinkJournal {
         self.logger = logger
     }
 
-    func noteDial(of address: PeerAddress, failure: WireError?) {
+    func recordDial(of address: PeerAddress, failure: WireError?) {
         if dialFailures.count >= Self.dialFailuresMax { dialFailures = [:] }
         dialFailures[address] = failure
     }

@@ -15,7 +15,7 @@ package import Sodium
 /// Authenticated besides: the header, the cluster's name, and, when bound, the receiver's node and boot id: such a
 /// packet opens at that node only, and not after its restart. The counter goes on when keys change, and a boot id is
 /// never taken twice, so no nonce meets a key again.
-package struct DatagramSeal: Sendable {
+package struct DatagramCipher: Sendable {
     /// What sealing adds to a datagram.
     package static let overhead = headerBytes + SealingKey.tagBytes
     static let headerBytes = 28
@@ -104,7 +104,7 @@ package struct DatagramSeal: Sendable {
     var sealingKey: KeyFingerprint { keys[0].fingerprint }
 
     /// Seals under a higher boot id from now on, and opens what is bound to it, no more what was bound to the one before.
-    mutating func takeBootID(_ bootID: UInt64) { own = Receiver(node: own.node, bootID: bootID) }
+    mutating func advanceBootID(_ bootID: UInt64) { own = Receiver(node: own.node, bootID: bootID) }
 
     /// Seals `bytes` with the next counter.
     ///

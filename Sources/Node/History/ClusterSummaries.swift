@@ -4,18 +4,18 @@ internal import Gossip
 package import Interfaces
 
 /// What all live nodes know of builds: one question to each of them serves everybody who wants to know it at that time.
-actor ClusterOutlines {
+actor ClusterSummaries {
     private let store: HistoryStore
-    private let peers: HistoryPeers
+    private let peers: HistoryClient
     private var known: [PeerID: (mark: UInt64, outlines: [HistoryEntry])] = [:]
     /// When the questions were sent whose answers are `known`.
-    private var asked: ContinuousClock.Instant?
-    private var isAsking = false
+    private var refreshedAt: ContinuousClock.Instant?
+    private var isRefreshing = false
     private var waiting: [CheckedContinuation<Void, Never>] = []
     /// Everything as one list, as long as nothing has changed since.
     private var list: (mark: UInt64, outlines: [HistoryEntry])?
 
-    init(store: HistoryStore, peers: HistoryPeers) {
+    init(store: HistoryStore, peers: HistoryClient) {
         self.store = store
         self.peers = peers
     }
@@ -39,24 +39,24 @@ actor ClusterOutlines {
 
     private func refresh(noOlderThan age: Duration) async {
         let earliest = ContinuousClock.now - age
-        while asked.map({ $0 < earliest }) ?? true, !Task.isCancelled {
-            if isAsking {
+        while refreshedAt.map({ $0 < earliest }) ?? true, !Task.isCancelled {
+            if isRefreshing {
                 // Its answers may be too old: whoever wakes first asks for all.
                 await withCheckedContinuation { waiting.append($0) }
             } else {
-                await ask()
+                await queryPeers()
             }
         }
     }
 
     /// Ends in `HistoryPeers.answerLimit`, and so do the waits for it.
-    private func ask() async {
-        isAsking = true
+    private func queryPeers() async {
+        isRefreshing = true
         let began = ContinuousClock.now
         let answers = await peers.outlines(since: known.mapValues(\.mark))
         // Then there may be answers missing, which others need.
         if !Task.isCancelled {
-            asked = began
+            refreshedAt = began
             let live = Set(peers.dialer.livePeers.map(\.id))
             if known.keys.contains(where: { !live.contains($0) }) {
                 known = known.filter { live.contains($0.key) }
@@ -68,7 +68,7 @@ actor ClusterOutlines {
                 list = nil
             }
         }
-        isAsking = false
+        isRefreshing = false
         for waiter in waiting { waiter.resume() }
         waiting = []
     }

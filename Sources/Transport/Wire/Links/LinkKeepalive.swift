@@ -6,7 +6,7 @@ internal import UVLoop
 ///
 /// It looks at links only while there are any, so that an idle node does not wake up for nothing. Lives on the loop's
 /// thread.
-final class LinkWatch {
+final class LinkKeepalive {
     /// Fires `tick`.
     var timer: LoopTimer?
     private var isTicking = false
@@ -31,21 +31,21 @@ final class LinkWatch {
         for link in links.table.all {
             guard link.peer != nil else {
                 if link.started.duration(to: now) >= times.handshake {
-                    links.journal.counted.handshakesTimedOut += 1
-                    links.over(link, "\(WireError.silentHandshake) \(times.handshake)")
+                    links.telemetry.counted.handshakesTimedOut += 1
+                    links.close(link, "\(WireError.handshakeTimedOut) \(times.handshake)")
                 }
                 continue
             }
-            let silence = link.lastHeard.duration(to: now)
+            let silence = link.lastReceived.duration(to: now)
             if link.isPingPending, silence >= times.silence {
-                links.journal.counted.linksSilent += 1
-                links.over(link, "no answer for \(times.silence)")
+                links.telemetry.counted.linksSilent += 1
+                links.close(link, "no answer for \(times.silence)")
             } else if silence >= times.ping, !link.isPingPending {
                 link.isPingPending = true
                 link.machine.streams.ping(link.number)
                 link.pump(in: links)
             }
-            leaveIfIdle(link, now, in: links)
+            closeIfIdle(link, now, in: links)
         }
         isTicking = false
         if !links.table.isEmpty { tick(after: untilNextTick(in: links), in: links) }
@@ -63,13 +63,13 @@ final class LinkWatch {
                 continue
             }
             let limit = link.isPingPending ? times.silence : times.ping
-            wait = min(wait, limit - link.lastHeard.duration(to: now))
+            wait = min(wait, limit - link.lastReceived.duration(to: now))
             if let since = link.idleSince { wait = min(wait, times.idle - since.duration(to: now)) }
         }
         return max(wait, times.tick)
     }
 
-    private func leaveIfIdle(_ link: Link, _ now: ContinuousClock.Instant, in links: isolated PeerLinks) {
+    private func closeIfIdle(_ link: Link, _ now: ContinuousClock.Instant, in links: isolated PeerLinks) {
         guard link.failure == nil, let peer = link.peer, let since = link.idleSince else { return }
         let limit =
             links.table.isChosen(link) ? links.configuration.times.idle : links.configuration.times.silence

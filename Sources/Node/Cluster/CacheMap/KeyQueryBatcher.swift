@@ -2,7 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 
 /// Who waits for which answer: joins single keys to questions of a datagram and gives the answers back.
-package struct HaveQuestions: Sendable {
+package struct KeyQueryBatcher: Sendable {
     /// What a peer says of one key.
     package struct Answer: Sendable {
         /// Bytes of the result's layers; nil where the key is not held.

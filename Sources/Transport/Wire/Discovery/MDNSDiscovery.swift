@@ -5,16 +5,16 @@ internal import UVLoop
 /// Finds nodes on this node's links: the shell of `LinkBeacon`, with a socket for IPv4 and one for IPv6.
 ///
 /// It lives on the peer links' loop thread.
-package actor LinkDiscovery {
+package actor MDNSDiscovery {
     private static let groups = [
-        SocketAddress(host: "224.0.0.251", port: LinkBeacon.port),
-        SocketAddress(host: "ff02::fb", port: LinkBeacon.port),
+        SocketAddress(host: "224.0.0.251", port: MDNSResponder.port),
+        SocketAddress(host: "ff02::fb", port: MDNSResponder.port),
     ]
 
     private let links: PeerLinks
     private let logger: Logger
     private let origin: ContinuousClock.Instant
-    private var beacon: LinkBeacon
+    private var beacon: MDNSResponder
     private var four: UDPSocket?
     private var six: UDPSocket?
     private var timer: LoopTimer?
@@ -22,7 +22,7 @@ package actor LinkDiscovery {
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
 
-    package init(beacon: LinkBeacon, links: PeerLinks, logger: Logger) {
+    package init(beacon: MDNSResponder, links: PeerLinks, logger: Logger) {
         self.beacon = beacon
         self.links = links
         self.logger = logger
@@ -75,7 +75,7 @@ package actor LinkDiscovery {
         handle(.datagram([UInt8](datagram.bytes), port: source.port))
     }
 
-    private func handle(_ event: LinkBeacon.Event) {
+    private func handle(_ event: MDNSResponder.Event) {
         let now = MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
         for effect in beacon.handle(event, at: now) {
             switch effect {

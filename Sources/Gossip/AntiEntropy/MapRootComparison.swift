@@ -4,13 +4,13 @@ internal import ClusterModel
 ///
 /// News under way makes roots differ for a moment. A difference counts when it lasts: this node's root has not changed
 /// for 2 periods, or nobody has shown an equal one for as long.
-struct MapRoots: Hashable, Sendable {
+struct MapRootComparison: Hashable, Sendable {
     private(set) var own: UInt32 = 0
     private var changedAt: MonotonicInstant
     private var agreedAt: MonotonicInstant
     private var reportAllowedAt: MonotonicInstant
 
-    static let patiencePeriods = 2.0
+    static let timeoutPeriods = 2.0
     /// Least time between two reports, in periods: one fetch may mend many differences.
     static let reportPeriods = 1.0
 
@@ -32,8 +32,8 @@ struct MapRoots: Hashable, Sendable {
             agreedAt = now
             return false
         }
-        let patience = period * Self.patiencePeriods
-        guard now - changedAt > patience || now - agreedAt > patience, now >= reportAllowedAt else { return false }
+        let timeout = period * Self.timeoutPeriods
+        guard now - changedAt > timeout || now - agreedAt > timeout, now >= reportAllowedAt else { return false }
         reportAllowedAt = now + period * Self.reportPeriods
         return true
     }
