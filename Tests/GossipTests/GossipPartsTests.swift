@@ -15,7 +15,7 @@ struct GossipPartsTests {
         let (one, other) = (Bench.address(8), Bench.address(9))
         var told: [Bool] = []
         func note(_ address: PeerAddress, by member: UInt64, at milliseconds: Int64) {
-            told.append(seen.note(address, by: Self.id(member), at: Self.after(milliseconds)))
+            told.append(seen.record(address, by: Self.id(member), at: Self.after(milliseconds)))
         }
         // The same witness twice, then a second witness of another address.
         note(one, by: 2, at: 0)
@@ -189,12 +189,12 @@ struct GossipPartsTests {
 
     @Test func `a member that flaps is damped until ten minutes after its last return`() {
         var returns = FlapCounter()
-        returns.note(at: .zero)
+        returns.countReturn(at: .zero)
         #expect(returns.factor(at: .zero + .seconds(599)) == 2)
-        returns.note(at: .zero + .seconds(599))
+        returns.countReturn(at: .zero + .seconds(599))
         #expect(returns.factor(at: .zero + .seconds(1_198)) == 4)
         #expect(returns.factor(at: .zero + .seconds(1_199)) == 1)
-        returns.note(at: .zero + .seconds(1_199))
+        returns.countReturn(at: .zero + .seconds(1_199))
         #expect(returns.factor(at: .zero + .seconds(1_199)) == 2)
     }
 

@@ -349,7 +349,7 @@ struct SuspicionTests {
         var returns = FlapCounter()
         #expect(returns.factor(at: .zero) == 1)
         let factors = (0..<5).map { _ in
-            returns.note(at: .zero)
+            returns.countReturn(at: .zero)
             return returns.factor(at: .zero)
         }
         #expect(factors == [2, 4, 8, 8, 8])

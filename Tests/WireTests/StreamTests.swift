@@ -1,7 +1,7 @@
 import ClusterModel
 import Sodium
 import Testing
-import Wire
+@testable import Wire
 
 @Suite(.serialized) struct `Streams between nodes` {
     @Test(arguments: ["127.0.0.1", "::1"]) func `messages come back`(_ host: String) async throws {
