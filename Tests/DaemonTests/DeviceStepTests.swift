@@ -36,7 +36,7 @@ struct DeviceStepTests {
         defer { try? FileManager.default.removeItem(atPath: directory) }
         try Data(Self.card.utf8).write(to: URL(filePath: directory + "/card.yaml"))
         let change = { @Sendable (parameters: inout NodeParameters) in
-            parameters.devices = DeviceSettings(directories: parameters.name == "n1" ? [directory] : [])
+            parameters.devices = CDISettings(directories: parameters.name == "n1" ? [directory] : [])
         }
         try await TestCluster.with(2, change: change) { cluster in
             let coordinator = cluster.nodes[0]

@@ -139,7 +139,7 @@ struct PullingTests {
                 prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
                 capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
                 logger: known.logger, disk: known.disk)
-            let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
+            let outcome = try await withTimeout(TestCluster.patience, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)
             }

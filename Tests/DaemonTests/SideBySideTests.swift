@@ -64,8 +64,8 @@ struct SideBySideTests {
 
     /// Bounds the memory of the node's steps, and of nothing else.
     private func confine(_ node: Node, mebibytes: Int) throws {
-        let (path, isUnified) = node.steps.controlGroup
-        let directory = ControlGroups.root + (isUnified ? "" : "/memory") + path
+        let (path, isUnified) = node.steps.cgroup
+        let directory = Cgroup.root + (isUnified ? "" : "/memory") + path
         _ = StepCgroup.write(["0"], to: directory + (isUnified ? "/memory.swap.max" : "/memory.swappiness"))
         let file = directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")
         try #require(StepCgroup.write(["\(mebibytes << 20)"], to: file))

@@ -14,7 +14,7 @@ struct StreamOpeningTests {
         let answered = Promise<Void>()
         // As a link's dial, it does not hear that its caller has given up.
         let dial = Task { try await answered.value }
-        let opened = try await withTimeLimit(.milliseconds(10)) {
+        let opened = try await withTimeout(.milliseconds(10)) {
             try await openUnlessCancelled {
                 try await dial.value
                 return near

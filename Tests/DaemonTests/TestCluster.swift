@@ -39,7 +39,7 @@ struct TestCluster: Sendable {
                 name: "n\(number)", root: "\(root)/n\(number)", bind: PeerAddress(host: "127.0.0.1", port: 0),
                 keys: try keys(number))
             parameters.slots = slots
-            parameters.httpLimits.retry = .seconds(1)
+            parameters.httpLimits.retryTimeout = .seconds(1)
             parameters.seed = UInt64(number)
             parameters.startSeconds = UInt32(Date().timeIntervalSince1970)
             parameters.join = nodes.first.map { [$0.peerAddress] } ?? []

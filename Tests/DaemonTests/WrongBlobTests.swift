@@ -146,7 +146,7 @@ private struct Bench: Sendable {
     static func with(_ body: @escaping @Sendable (Bench) async throws -> Void) async throws {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         var limits = HTTPLimits()
-        limits.retry = .seconds(1)
+        limits.retryTimeout = .seconds(1)
         let registry = RegistryClient(configuration: RegistryConfiguration(limits: limits), logger: logger)
         do {
             try await with(registry, logger, body)

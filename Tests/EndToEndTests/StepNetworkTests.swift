@@ -4,7 +4,7 @@ internal import Testing
 
 /// What steps reach over their network, and what they do not.
 extension EndToEnd {
-    @Suite struct StepNetworks {
+    @Suite struct NetworkPool {
         /// A step that says of each address and port whether it is open; the reason for a refusal does not matter.
         private static func dockerfile(_ targets: [String], flags: String = "") -> String {
             let lines = targets.map { target in

@@ -6,7 +6,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1))) struct HTTPServerTests {
     /// Runs `body` with the URL of a server on loopback.
     private func serving(
-        _ limits: ServingLimits = ServingLimits(), _ handler: @escaping HTTPServer.Handler,
+        _ limits: HTTPServerLimits = HTTPServerLimits(), _ handler: @escaping HTTPServer.Handler,
         _ body: (String) async throws -> Void
     ) async throws {
         let descriptor = socket(AF_INET, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
@@ -42,7 +42,7 @@ import Testing
     }
 
     @Test func `a handler gets only requests that are let in`() async throws {
-        try await serving(ServingLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
+        try await serving(HTTPServerLimits(), { .text("\($0.path) \($0.query["q"] ?? "") \($0.headers["x-a"] ?? "")") }) {
             url in
             let answers = [
                 try await ask(url + "/a%20b?q=1%262"), try await ask(url, "Host", "localhost:9"),
@@ -56,8 +56,8 @@ import Testing
     }
 
     @Test func `a stream outlasts the idle time, and a late handler does not`() async throws {
-        var limits = ServingLimits()
-        (limits.idleSeconds, limits.answerSeconds) = (1, 2)
+        var limits = HTTPServerLimits()
+        (limits.idleSeconds, limits.responseTimeoutSeconds) = (1, 2)
         let (late, isLate) = AsyncStream.makeStream(of: Void.self)
         let handler: HTTPServer.Handler = { request in
             guard request.path == "/stream" else {
@@ -65,7 +65,7 @@ import Testing
                 isLate.finish()
                 return .text("late")
             }
-            return ServedResponse(
+            return HTTPServerResponse(
                 type: "text/plain",
                 body: .stream { stream in
                     try await stream.write("a")
@@ -82,11 +82,11 @@ import Testing
 
     @Test(arguments: [true, false]) func `a stream ends when its client goes, or does not read`(goes: Bool) async throws
     {
-        var limits = ServingLimits()
+        var limits = HTTPServerLimits()
         (limits.streamsMax, limits.idleSeconds) = (1, goes ? 600 : 1)
         let (ends, ended) = AsyncStream.makeStream(of: Int.self)
         let handler: HTTPServer.Handler = { _ in
-            ServedResponse(
+            HTTPServerResponse(
                 type: "text/plain",
                 body: .stream { stream in
                     var written = 0

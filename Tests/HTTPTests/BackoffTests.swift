@@ -6,7 +6,7 @@ import Testing
     /// The delays, in seconds, until the schedule gives up on one kind of failure.
     private static func delays(_ reason: RetryReason, retry: Int = 30, attemptsMax: Int = .max) -> [Double] {
         var limits = HTTPLimits()
-        limits.retry = .seconds(retry)
+        limits.retryTimeout = .seconds(retry)
         var backoff = Backoff(limits, attemptsMax: attemptsMax)
         return Array(AnyIterator { backoff.delay(after: reason).map { $0 / .seconds(1) } }.prefix(100))
     }

@@ -5,7 +5,7 @@ import Testing
 
 @Suite struct HTTPClientTests {
     private static let limits = HTTPLimits(
-        connect: .seconds(5), answer: .milliseconds(300), silence: .milliseconds(300), notice: .milliseconds(1))
+        connectTimeout: .seconds(5), responseTimeout: .milliseconds(300), idleTimeout: .milliseconds(300), noticeDelay: .milliseconds(1))
 
     private static func with(
         limits: HTTPLimits = HTTPLimits(),
@@ -30,7 +30,7 @@ import Testing
         (0..<count / 8).map { UInt64($0) &* 0x9e37_79b9_7f4a_7c15 }.withUnsafeBytes { Array($0) }
     }
 
-    private static func bytes(of answer: HTTPAnswer) async throws -> [UInt8] {
+    private static func bytes(of answer: HTTPResponse) async throws -> [UInt8] {
         try await answer.body.reduce(into: []) { $0 += $1 }
     }
 
@@ -67,10 +67,10 @@ import Testing
             let notices = Mutex<[String]>([])
             var request = HTTPRequest(url: "http://\(server.host)/")
             request.waiting = { text, isOver in notices.withLock { $0.append("\(text) \(isOver)") } }
-            let failure = await #expect(throws: HTTPFailure.self) {
+            let failure = await #expect(throws: HTTPError.self) {
                 _ = try await Self.bytes(of: try await client.send(request))
             }
-            #expect(failure?.kind == .silent)
+            #expect(failure?.kind == .timedOut)
             #expect(notices.withLock(\.self).contains("waiting for \(server.host) false"))
         }
     }
@@ -82,7 +82,7 @@ import Testing
         } _: { server, client in
             let answer = try await client.send(HTTPRequest(url: "http://\(server.host)/"))
             // A reader who takes his time is no silent server.
-            try await Task.sleep(for: Self.limits.silence * 3)
+            try await Task.sleep(for: Self.limits.idleTimeout * 3)
             #expect(try await Self.bytes(of: answer) == body)
         }
     }

@@ -68,7 +68,7 @@ import Testing
         }
         for environment in [[:], ["SSL_CERT_DIR": other]] {
             let client = HTTPClient(environment: HTTPEnvironment(environment))
-            let failure = await #expect(throws: HTTPFailure.self) { try await client.send(request) }
+            let failure = await #expect(throws: HTTPError.self) { try await client.send(request) }
             #expect(failure?.kind == .tls)
         }
     }

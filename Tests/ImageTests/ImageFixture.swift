@@ -28,7 +28,7 @@ final class ImageFixture: Sendable {
         loader = ImageLoader(
             content: content, snapshots: snapshots, index: try LayerBlobIndex(directory: directory + "/index"))
         var limits = HTTPLimits()
-        limits.retry = .seconds(1)
+        limits.retryTimeout = .seconds(1)
         registry = RegistryClient(configuration: RegistryConfiguration(limits: limits), logger: Logger(label: "test"))
         source = RegistryImageSource(registry: registry, loader: loader)
     }

@@ -35,7 +35,7 @@ internal import Worker
             cert = "/c"
             """)
         let limits = good.httpLimits
-        #expect([limits.blob, limits.answer, limits.retry] == [.seconds(3600), .seconds(90), .zero])
+        #expect([limits.blobTimeout, limits.responseTimeout, limits.retryTimeout] == [.seconds(3600), .seconds(90), .zero])
         #expect(good.dns.nameServers.count == 2 && good.dns.options == ["ndots:2"])
         let host = try #require(good.registries["localhost:5000"]?.host)
         #expect(host.http == false && host.tlsDirectories == ["/certs"])
@@ -122,7 +122,7 @@ internal import Worker
         #expect(configuration.root == "/data")
         #expect(configuration.addresses == [.unix(path: "/run/x.sock"), .tcp(host: "127.0.0.1", port: 1234)])
         #expect(configuration.slots == 3 && configuration.spareSlots == 0)
-        #expect(configuration.devices == DeviceSettings(directories: ["/devices"], allowed: ["a/b"]))
+        #expect(configuration.devices == CDISettings(directories: ["/devices"], allowed: ["a/b"]))
         #expect(configuration.rateLimit == 100_000_000 && configuration.servingMax == 5)
         #expect(configuration.historySeconds == 3_600 && configuration.historyEntries == 7)
         #expect(configuration.labels == ["disk": "ssd"])

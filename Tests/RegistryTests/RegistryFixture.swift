@@ -12,11 +12,11 @@ struct RegistryFixture {
         blobTimeout: Duration = .zero
     ) -> RegistryClient {
         var limits = HTTPLimits(
-            connect: .seconds(5), answer: answerTimeout, silence: answerTimeout, notice: answerTimeout / 4)
-        limits.blob = blobTimeout
+            connectTimeout: .seconds(5), responseTimeout: answerTimeout, idleTimeout: answerTimeout, noticeDelay: answerTimeout / 4)
+        limits.blobTimeout = blobTimeout
         // Three retries.
         limits.retryDelay = .milliseconds(5)
-        limits.retry = .milliseconds(35)
+        limits.retryTimeout = .milliseconds(35)
         let configuration = RegistryConfiguration(hosts: hosts, limits: limits)
         return RegistryClient(configuration: configuration, logger: Logger(label: "test"))
     }

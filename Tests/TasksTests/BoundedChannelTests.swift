@@ -73,7 +73,7 @@ internal import Testing
     @Test func `a receiver that waits for the end goes on with it, and loses no element`() async throws {
         let handoff = BoundedChannel<Int>(capacity: 1)
         try await handoff.send(1)
-        #expect(try await withTimeLimit(.milliseconds(1)) { try await handoff.waitForEnd() } == nil)
+        #expect(try await withTimeout(.milliseconds(1)) { try await handoff.waitForEnd() } == nil)
         async let ended: Void = handoff.waitForEnd()
         handoff.finish()
         try await ended

@@ -129,7 +129,7 @@ actor BlockPipe {
     private func accepted(_ holder: ConnectionHolder) {
         receiver = holder
         let target = target
-        try? holder.connection.startReading(into: { ReadRoom(target, from: 0) }) { [weak self] event in
+        try? holder.connection.startReading(into: { ReadBuffer(target, from: 0) }) { [weak self] event in
             guard case .filled(let count) = event else { return }
             self?.assumeIsolated { $0.check(count) }
         }

@@ -245,7 +245,7 @@ internal import Worker
             #expect(
                 mounts.split(separator: "\n").filter { $0.contains(fixture.root) }.count == 1, "only the run directory")
             #expect(try FileManager.default.contentsOfDirectory(atPath: fixture.root + "/run") == ["state"])
-            let parent = StepExecutorConfiguration(root: fixture.root).controlGroupParent
+            let parent = ContainerExecutorConfiguration(root: fixture.root).cgroupParent
             for hierarchy in try FileManager.default.contentsOfDirectory(atPath: "/sys/fs/cgroup") {
                 let path = "/sys/fs/cgroup/\(hierarchy)\(parent)/step-1"
                 #expect(!FileManager.default.fileExists(atPath: path), "\(path)")

@@ -35,8 +35,8 @@ import Testing
               options: [ro, bind]
         """
 
-    private static func catalog(_ texts: [[String]], allowed: Set<String> = []) throws -> DeviceCatalog {
-        DeviceCatalog(try texts.map { try $0.map { try DeviceFile(parsing: $0) } }, allowed: allowed)
+    private static func catalog(_ texts: [[String]], allowed: Set<String> = []) throws -> CDIRegistry {
+        CDIRegistry(try texts.map { try $0.map { try CDISpec(parsing: $0) } }, allowed: allowed)
     }
 
     private static func request(_ name: String, optional: Bool = false) -> Pb_CDIDevice {
@@ -89,7 +89,7 @@ import Testing
             try catalog.edits(for: [Self.request("a/b=c")], entitlements: ["device"])
         }
         let optional = [Self.request("a/b=c", optional: true)]
-        #expect(try catalog.edits(for: optional, entitlements: []) == DeviceEdits())
+        #expect(try catalog.edits(for: optional, entitlements: []) == CDIContainerEdits())
         #expect(throws: OperationError.deviceMissing("device \"a/b=c\" is not registered")) {
             try catalog.edits(for: optional, entitlements: [], required: ["a/b=c"])
         }
@@ -112,12 +112,12 @@ import Testing
             String(repeating: "[", count: 10_000), String(repeating: "- ", count: 10_000), "\"", "{\"a\": \"\\",
         ])
     func `a file that makes no sense is refused`(text: String) {
-        #expect(throws: DeviceFileError.self) { try DeviceFile(parsing: text) }
+        #expect(throws: CDISpecError.self) { try CDISpec(parsing: text) }
     }
 
     @Test func `a list may go over thousands of lines`() throws {
         let names = (0..<5_000).map { "{name: \"d\($0)\"}" }
-        let file = try DeviceFile(parsing: "kind: a/b\ndevices: [\n\(names.joined(separator: ",\n"))\n]")
+        let file = try CDISpec(parsing: "kind: a/b\ndevices: [\n\(names.joined(separator: ",\n"))\n]")
         #expect(file.devices.count == names.count)
     }
 
@@ -125,7 +125,7 @@ import Testing
         let directory = URL(filePath: NSTemporaryDirectory() + "peerbuild-devices-" + UUID().uuidString)
         try FileManager.default.createDirectory(at: directory, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(at: directory) }
-        let listing = DeviceListing(DeviceSettings(directories: [directory.path]))
+        let listing = CDIDeviceCache(CDISettings(directories: [directory.path]))
         #expect(listing.devices.isEmpty)
         let file = directory.appending(path: "a.yaml")
         for names in [["0"], ["0", "1"]] {

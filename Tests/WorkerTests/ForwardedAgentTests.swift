@@ -33,7 +33,7 @@ import Testing
     @Test func `a program asks the client's agent, as long as it is lent`() async throws {
         let agent = Agent()
         let path = Mutex("")
-        try await ForwardedAgent.lend("default", of: agent) { socket in
+        try await ForwardedAgent.withSocket("default", of: agent) { socket in
             path.withLock { $0 = socket }
             let program = Process()
             program.executableURL = URL(fileURLWithPath: "/usr/bin/ssh-add")

@@ -28,7 +28,7 @@ internal import Testing
     @Test func `default limits leave room for the node within the tightest cgroup`() {
         func limits(isUnified: Bool, _ files: [String: String], _ set: StepLimits = StepLimits()) -> [Int64?] {
             let machine = ["/proc/meminfo": "MemTotal:       67108864 kB\n", "/proc/sys/kernel/pid_max": "4194304\n"]
-            let limits = CgroupLimits(set, parent: ControlGroups(path: "/a/steps"), isUnified: isUnified) {
+            let limits = CgroupLimits(set, parent: Cgroup(path: "/a/steps"), isUnified: isUnified) {
                 files[$0] ?? machine[$0]
             }
             return [limits.totalMemoryBytes.map { $0 >> 20 }, limits.pids, limits.totalPids]
@@ -54,14 +54,14 @@ internal import Testing
 
     @Test func `only the largest step reaches its memory limit before all steps reach theirs`() {
         let set = made(StepLimits()) { $0.totalMemoryBytes = 1_600 }
-        let limits = CgroupLimits(set, parent: ControlGroups(path: "/steps"), isUnified: true) { _ in nil }
+        let limits = CgroupLimits(set, parent: Cgroup(path: "/steps"), isUnified: true) { _ in nil }
         #expect([[], [100, 200], [1_200, 200], [1_600]].map(limits.memoryBytes) == [1_600, 1_200, 1_300, 1_600])
     }
 
     @Test func `a step has a pids limit and the highest OOM score by default`() async throws {
         try await StepFixture.with { fixture in
-            let path = ControlGroups.isUnified ? "/sys/fs/cgroup/pids.max" : "/sys/fs/cgroup/pids/pids.max"
-            let pids = try #require(fixture.executor.cgroups.limits.pids)
+            let path = Cgroup.isUnified ? "/sys/fs/cgroup/pids.max" : "/sys/fs/cgroup/pids/pids.max"
+            let pids = try #require(fixture.executor.limiter.limits.pids)
             #expect(try await fixture.run("cat /proc/self/oom_score_adj \(path)").output == "1000\n\(pids)\n")
         }
     }

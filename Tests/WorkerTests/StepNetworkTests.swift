@@ -8,7 +8,7 @@ internal import Testing
 /// Values of the steps' network; what packets do is in EndToEndTests.
 @Suite struct StepNetworkValueTests {
     @Test func `name servers are found in a file with CR LF line ends`() {
-        let file = ResolverFile("search example\r\nnameserver 127.0.0.53\r\n")
+        let file = ResolvConf("search example\r\nnameserver 127.0.0.53\r\n")
         #expect(file.replacingLocalServers { _ in "10.0.0.1" } == "search example\nnameserver 10.0.0.1\n")
     }
 
@@ -17,13 +17,13 @@ internal import Testing
         ("10.112.1.0/20", nil), ("10.112.0.0", nil), ("10.112.0.0/33", nil), ("fd00::/64", nil), ("10.1/16", nil),
     ])
     func `A range is an address and a prefix that ends before it`(_ text: String, count: Int?) {
-        let block = AddressBlock(text)
+        let block = IPv4Subnet(text)
         #expect(block?.count == count)
         #expect(block == nil || block?.description == text)
     }
 
     @Test func `A range is free when no route but the default one leads into it`() throws {
-        let machine = MachineNetwork(
+        let machine = HostNetwork(
             routes: """
                 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
                 wifi\t00000000\t0102A8C0\t0003\t0\t0\t600\t00000000\t0\t0\t0
@@ -33,12 +33,12 @@ internal import Testing
                 """)
         #expect(machine.defaultInterface == "eth0")
         #expect(machine.routed.map(\.description) == ["10.0.0.0/16", "10.112.16.0/20"])
-        let ranges = ["10.112.0.0/20", "10.112.0.0/12", "10.112.17.0/24", "10.1.0.0/16"].compactMap { AddressBlock($0) }
+        let ranges = ["10.112.0.0/20", "10.112.0.0/12", "10.112.17.0/24", "10.1.0.0/16"].compactMap { IPv4Subnet($0) }
         #expect(ranges.map { range in machine.routed.contains(where: range.overlaps) } == [false, true, true, false])
     }
 
     @Test func `A node's ports are closed at all its addresses, and on its own machine at every one`() {
-        let ports = ClosedPorts([
+        let ports = BlockedPorts([
             .init(hosts: ["192.0.2.1", "2001:db8::1", "no address; drop table"], ports: [7946, 1234]),
             .init(hosts: ["10.0.0.1"], ports: [7947]), .init(hosts: [], ports: [80], isHere: true),
             // It has a container bridge like this machine's.
@@ -55,7 +55,7 @@ internal import Testing
     }
 
     @Test func `Resolvers that only the node reaches are replaced, and nothing else`() {
-        let file = ResolverFile(
+        let file = ResolvConf(
             "# by hand\nnameserver 127.0.0.53\nnameserver 192.0.2.53\nnameserver\t::1\nsearch corp.example\noptions edns0\n"
         )
         #expect(file.nameServers == ["127.0.0.53", "192.0.2.53", "::1"])
@@ -65,7 +65,7 @@ internal import Testing
     }
 
     @Test func `DNS settings replace only the parts of the machine's file that they name`() {
-        let file = ResolverFile("nameserver 192.0.2.1\nnameserver 192.0.2.2\ndomain home\noptions edns0\n")
+        let file = ResolvConf("nameserver 192.0.2.1\nnameserver 192.0.2.2\ndomain home\noptions edns0\n")
         var dns = DNSSettings()
         dns.nameServers = ["127.0.0.53"]
         dns.searchDomains = ["a.example", "b.example"]
@@ -84,10 +84,10 @@ internal import Testing
             Udp: 0 0
             Udp6OutDatagrams                \t0
             """
-        #expect(NetworkNamespace.isSilent(silent))
-        #expect(!NetworkNamespace.isSilent(silent.replacing("200 0 0", with: "200 0 1")))
-        #expect(!NetworkNamespace.isSilent(silent.replacing("Udp: 0 0", with: "Udp: 0 3")))
-        #expect(!NetworkNamespace.isSilent(silent.replacing("Datagrams                \t0", with: "Datagrams \t1")))
-        #expect(!NetworkNamespace.isSilent("unreadable"))
+        #expect(NetworkNamespace.showsNoTraffic(silent))
+        #expect(!NetworkNamespace.showsNoTraffic(silent.replacing("200 0 0", with: "200 0 1")))
+        #expect(!NetworkNamespace.showsNoTraffic(silent.replacing("Udp: 0 0", with: "Udp: 0 3")))
+        #expect(!NetworkNamespace.showsNoTraffic(silent.replacing("Datagrams                \t0", with: "Datagrams \t1")))
+        #expect(!NetworkNamespace.showsNoTraffic("unreadable"))
     }
 }

@@ -17,7 +17,7 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
     package var description: String {
         switch self {
         case .system(let call, let path, let code):
-            "\(call) \(path): \(SystemError(call, code: code).rootlessObstacle ?? String(cString: strerror(code)))"
+            "\(call) \(path): \(SystemError(call, code: code).rootlessLimitation ?? String(cString: strerror(code)))"
         case .violation(let what): "the sender or receiver of files broke the protocol: \(what)"
         case .remote(let text): text
         case .endedEarly: "the other side ended the transfer of files before it was complete"

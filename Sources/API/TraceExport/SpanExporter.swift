@@ -37,7 +37,7 @@ package actor SpanExporter {
 
     /// Tries once to send all that waits, within `flushLimit`; `run` has to be over.
     package func flush() async {
-        _ = try? await withTimeLimit(Self.flushLimit) { await self.sendAll(pauses: []) }
+        _ = try? await withTimeout(Self.flushLimit) { await self.sendAll(pauses: []) }
     }
 
     private func sendAll(pauses: [Duration]) async {
@@ -53,11 +53,11 @@ package actor SpanExporter {
                 guard !Task.isCancelled else { return }
                 warn(error)
                 if (error as? CollectorError)?.isFinal == true {
-                    queue.noteDropped(requests.removeFirst())
+                    queue.recordDropped(requests.removeFirst())
                 } else if let pause = pauses.popFirst() {
                     guard (try? await Task.sleep(for: pause)) != nil else { return }
                 } else {
-                    for request in requests { queue.noteDropped(request) }
+                    for request in requests { queue.recordDropped(request) }
                     requests = []
                 }
             }

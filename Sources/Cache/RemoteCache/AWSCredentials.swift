@@ -12,7 +12,7 @@ actor AWSCredentials {
     /// Temporary keys are renewed this many seconds before they expire.
     private static let renewalSeconds = 300.0
     /// Metadata services are on the machine or its link; outside a cloud nothing responds there.
-    private static let metadataLimits = HTTPLimits(connect: .seconds(2), answer: .seconds(5))
+    private static let metadataLimits = HTTPLimits(connectTimeout: .seconds(2), responseTimeout: .seconds(5))
 
     private let environment: [String: String]
     private let limits: HTTPLimits

@@ -23,7 +23,7 @@ struct GitHubService: Sendable {
     init(_ place: GitHubPlace, limits: HTTPLimits = HTTPLimits()) {
         self.place = place
         var limits = limits
-        limits.retry = place.timeout
+        limits.retryTimeout = place.timeout
         requests = StoreRequests(place: "GitHub's cache service", limits: limits)
     }
 

@@ -108,7 +108,7 @@ struct S3Cache: CacheReader, CacheWriter {
     private func send(
         _ method: String, _ key: String, headers: [String: String] = [:], body: HTTPBody? = nil,
         digest: Digest = Digest.of([])
-    ) async throws -> HTTPAnswer {
+    ) async throws -> HTTPResponse {
         // The signature has the time, and counts for a quarter of an hour.
         try await requests.send { try await request(method, key, headers: headers, body: body, digest: digest) }
     }

@@ -12,7 +12,7 @@ struct StoreRequests: Sendable {
     private let client: HTTPClient
     private let backoff: Backoff
 
-    /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retry`.
+    /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retryTimeout`.
     init(place: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
         self.place = place
         client = HTTPClient(limits: limits, environment: environment)
@@ -20,16 +20,16 @@ struct StoreRequests: Sendable {
     }
 
     /// Sends what `make` makes, anew for each try, until the service answers something other than "later".
-    func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPAnswer {
+    func send(_ make: @Sendable () async throws -> HTTPRequest) async throws -> HTTPResponse {
         do {
             return try await client.send(retrying: backoff, make)
-        } catch let failure as HTTPFailure {
+        } catch let failure as HTTPError {
             throw CacheStoreError.unreachable(failure.description, place: place)
         }
     }
 
     /// The body of an answer whole, within a bound.
-    func body(of answer: HTTPAnswer, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
+    func body(of answer: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
         var bytes: [UInt8] = []
         do {
             for try await piece in answer.body {
@@ -38,14 +38,14 @@ struct StoreRequests: Sendable {
                     throw CacheStoreError.malformed("an answer of more than \(bytesMax) bytes", place: place)
                 }
             }
-        } catch let failure as HTTPFailure {
+        } catch let failure as HTTPError {
             throw CacheStoreError.unreachable(failure.description, place: place)
         }
         return bytes
     }
 
     /// An answer that is no success, as an error.
-    func refusal(_ answer: HTTPAnswer) async -> CacheStoreError {
+    func refusal(_ answer: HTTPResponse) async -> CacheStoreError {
         let body = (try? await body(of: answer)) ?? []
         let text = Self.words(in: String(decoding: body, as: UTF8.self))
         return .refused(status: answer.status, words: String(text.prefix(Self.wordsMax)), place: place)
@@ -109,7 +109,7 @@ struct StoreRequests: Sendable {
                     try await piece(rest)
                     offset += Int64(rest.count)
                 }
-            } catch let failure as HTTPFailure {
+            } catch let failure as HTTPError {
                 if offset > start { resumes = backoff }
                 guard try await resumes.wait(after: failure.retryReason) else {
                     throw CacheStoreError.unreachable(failure.description, place: place)

@@ -34,7 +34,7 @@ extension PeerDialer {
         _ service: PeerService, to peer: PeerID, priority: StreamPriority? = nil, timeout: Duration,
         _ body: @escaping @Sendable (any PeerStream) async throws -> Value
     ) async throws -> Value {
-        try await withTimeLimit(timeout, orThrow: PeerCallError.timedOut(service, peer)) {
+        try await withTimeout(timeout, orThrow: PeerCallError.timedOut(service, peer)) {
             try await self.open(service, to: peer, priority: priority ?? service.priority).use(body)
         }
     }

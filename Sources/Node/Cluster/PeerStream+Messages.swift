@@ -17,7 +17,7 @@ extension PeerStream {
 
     /// Receives the next message, or throws `PeerCallError.idle` after `timeout`.
     package func receive<M: Message>(_ type: M.Type, timeout: Duration) async throws -> M {
-        try await withTimeLimit(timeout, orThrow: PeerCallError.idle(timeout)) { try await self.receive(type) }
+        try await withTimeout(timeout, orThrow: PeerCallError.idle(timeout)) { try await self.receive(type) }
     }
 
     /// Runs `body`, and resets the stream when it ends or the task is cancelled.

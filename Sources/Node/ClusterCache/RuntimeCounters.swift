@@ -7,7 +7,7 @@ package import Telemetry
 /// Counts of a node since its start.
 package final class RuntimeCounters: Sendable {
     /// The counts that only metrics show.
-    package let meters = Meters()
+    package let meters = MetricCounters()
     private let values = Mutex(NodeCounters())
     private let recent = Mutex(RecentPulls())
 

@@ -54,9 +54,9 @@ struct ListenerLabel: Equatable {
     }
 
     /// Where a member listens, as far as it says so; `mark` is that of this machine.
-    static func listener(of metadata: MemberMetadata, mark: String) -> ClosedPorts.Listener {
+    static func listener(of metadata: MemberMetadata, mark: String) -> BlockedPorts.Listener {
         let advertised = [metadata.address] + metadata.alternatives
-        var listener = ClosedPorts.Listener(hosts: Set(advertised.map(\.host)), ports: Set(advertised.map(\.port)))
+        var listener = BlockedPorts.Listener(hosts: Set(advertised.map(\.host)), ports: Set(advertised.map(\.port)))
         var hosts: Set<String> = []
         var machine: String?
         for word in (metadata.labels[key] ?? "").split(separator: ",").map(String.init) {

@@ -14,7 +14,7 @@ extension Node {
     ) -> ListenerLabel {
         ListenerLabel(
             peers: PeerAddress(host: settings.bind.host, port: boundPort), clients: otherListeners(settings),
-            advertised: advertised, mark: MachineNetwork.mark, addresses: addresses)
+            advertised: advertised, mark: HostNetwork.mark, addresses: addresses)
     }
 
     /// Where a node listens but for peers: for clients, for browsers, and for nodes that look for others by multicast DNS.
@@ -26,18 +26,18 @@ extension Node {
     /// Tells the step executor where nodes listen now.
     func closePorts() async {
         var listeners = Set(
-            peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: MachineNetwork.mark) })
+            peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
         // This node may listen at another port than it advertises.
         listeners.insert(
-            ClosedPorts.Listener(
+            BlockedPorts.Listener(
                 hosts: [], ports: Set([peers.boundPort] + Self.otherListeners(settings).map(\.port)), isHere: true))
-        do { try await steps.close(ClosedPorts(listeners)) } catch { logOpenPorts(error) }
+        do { try await steps.block(BlockedPorts(listeners)) } catch { logOpenPorts(error) }
     }
 
     /// An interface more is a way more to the ports of this machine's nodes, for steps here and elsewhere.
-    func refreshClosedPorts() async {
-        do { try await steps.refreshClosedPorts() } catch { logOpenPorts(error) }
-        let addresses = MachineNetwork.addressesForOthers()
+    func refreshBlockedPorts() async {
+        do { try await steps.refreshBlockedPorts() } catch { logOpenPorts(error) }
+        let addresses = HostNetwork.routableAddresses()
         guard addressNews.withLock({ $0.isDue(addresses, at: .now) }) else { return }
         let untold = await peers.cluster.announce { [settings, boundPort = peers.boundPort] metadata in
             Self.listenerLabel(

@@ -84,7 +84,7 @@ extension Node: LocalCache {
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
         let facts = try stores.records.layers()
-        let passing = executing.trial.passingLayer
+        let passing = executing.trial.probeLayer
         return try snapshots.list().filter { $0 != passing }.compactMap { layer in
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
             let known = facts[layer] ?? LayerFacts(bytes: 0, created: created)
@@ -165,7 +165,7 @@ extension Node: LocalCache {
     }
 
     private func directoryUsage(
-        _ contexts: [LocalSources.Usage], _ repositories: [(name: String, directory: KeptDirectory, isInUse: Bool)]
+        _ contexts: [LocalSources.Usage], _ repositories: [(name: String, directory: PersistentDirectory, isInUse: Bool)]
     ) -> [CacheUsage] {
         let mounts = steps.cacheMounts().map { ($0.name, $0.directory, $0.isInUse, "exec.cachemount", nil as Digest?) }
         let contexts = contexts.map {
@@ -175,7 +175,7 @@ extension Node: LocalCache {
             ($0.name, $0.directory, $0.isInUse, "regular", nil as Digest?)
         }
         return (mounts + contexts + repositories).compactMap { name, directory, isInUse, kind, layer in
-            guard let facts = directory.facts else { return nil }
+            guard let facts = directory.usage else { return nil }
             var usage = CacheUsage(
                 id: name, kind: kind, size: directory.bytes(isInUse: isInUse), created: facts.created * Self.second)
             usage.lastUsed = facts.lastUsed * Self.second
@@ -192,10 +192,10 @@ extension Node: LocalCache {
     /// Layers that came in part.
     private func pullUsage() throws -> [CacheUsage] {
         try stores.snapshots.partialPulls.list().compactMap { layer, path, isInUse in
-            let directory = KeptDirectory(path: path)
-            guard let facts = directory.facts else { return nil }
+            let directory = PersistentDirectory(path: path)
+            guard let facts = directory.usage else { return nil }
             var usage = CacheUsage(
-                id: Self.pullPrefix + layer.hex, kind: "regular", size: DiskShare(of: path).bytes,
+                id: Self.pullPrefix + layer.hex, kind: "regular", size: TreeDiskUsage(of: path).bytes,
                 created: facts.created * Self.second)
             usage.lastUsed = facts.lastUsed * Self.second
             usage.text = "part of a layer of another node"
@@ -209,9 +209,9 @@ extension Node: LocalCache {
         let names = [
             "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
         ]
-        let bytes = names.reduce(0) { $0 + DiskShare(of: "\(settings.root)/\($1)").bytes }
+        let bytes = names.reduce(0) { $0 + TreeDiskUsage(of: "\(settings.root)/\($1)").bytes }
         guard bytes >= Self.ownBytesShown else { return [] }
-        let created = KeptDirectory(path: settings.root + "/history").facts?.created ?? 0
+        let created = PersistentDirectory(path: settings.root + "/history").usage?.created ?? 0
         var usage = CacheUsage(id: "node", kind: "internal", size: bytes, created: created * Self.second)
         usage.text = "records of builds and of the cache"
         usage.isInUse = true

@@ -18,7 +18,7 @@ extension Node {
     func watchLoad() async {
         while !Task.isCancelled {
             await reportLoad()
-            await refreshClosedPorts()
+            await refreshBlockedPorts()
             await peers.stalls.poll()
             do {
                 try await Task.sleep(for: Self.loadPeriod)

@@ -12,7 +12,7 @@ extension Node {
     package var isJoining: Bool { joinDeadline.withLock { $0.map { .now < $0 } ?? false } }
 
     /// Counts since the start.
-    package var meters: Meters { executing.counters.meters }
+    package var meters: MetricCounters { executing.counters.meters }
 
     /// Counts since the start: corrupt items by kind, results revoked because of them, and bytes read by the scrub.
     package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {

@@ -83,7 +83,7 @@ package final class Node: Sendable {
             logger: logger)
         builds = BuildController(
             coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
-        ) { [listing = DeviceListing(settings.devices)] in
+        ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
             }
@@ -106,7 +106,7 @@ package final class Node: Sendable {
     private static func stepExecutor(
         _ settings: NodeParameters, _ stores: NodeStores, _ logger: Logger
     ) throws -> ContainerExecutor {
-        var configuration = StepExecutorConfiguration(
+        var configuration = ContainerExecutorConfiguration(
             root: stores.root, runtimePath: settings.runtimePath, forbidsNewPrivileges: settings.forbidsNewPrivileges,
             network: StepNetworkSettings(mode: settings.networkMode, range: settings.networkRange) {
                 logger.warning("\($0)")

@@ -93,11 +93,11 @@ package struct NodeParameters: Sendable {
     package var sharesPIDNamespace = false
     /// Which network steps have, and where its addresses are; nil looks for a free range.
     package var networkMode: StepNetworkMode
-    package var networkRange: AddressBlock?
+    package var networkRange: IPv4Subnet?
     /// Which cache mounts belong to the cluster.
     var mounts = MountSettings()
     /// Devices that steps may ask for.
-    package var devices: DeviceSettings
+    package var devices: CDISettings
     /// Where clients are served over TCP: steps are kept from there.
     package var clientAddresses: [PeerAddress]
     /// Where the node serves its page and metrics, with the real port; nil if it does not.
@@ -133,7 +133,7 @@ package struct NodeParameters: Sendable {
         if let native = platforms.firstIndex(of: .host) { nativeFirst.swapAt(0, native) }
         var node = NodeInfo(peer: id, platforms: nativeFirst, slots: slots)
         (node.name, node.labels, node.capabilities) = (name, labels, configuredCapabilities)
-        return LocalCapabilities(node, devices: DeviceListing(devices), steps: steps)
+        return LocalCapabilities(node, devices: CDIDeviceCache(devices), steps: steps)
     }
 
     /// Keeps cache mounts with these ids on this node; `*` at the end of one stands for any rest.
@@ -163,7 +163,7 @@ package struct NodeParameters: Sendable {
         entitlements = []
         forbidsNewPrivileges = false
         networkMode = .automatic
-        devices = DeviceSettings()
+        devices = CDISettings()
         clientAddresses = []
         version = ""
         startSeconds = 0

@@ -49,7 +49,7 @@ struct PeerParts: Sendable {
         let origin = ContinuousClock.now
         snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
         seeds = SeedResolver(seeds: settings.join, links: links, logger: logger)
-        toldAddresses = MachineNetwork.addressesForOthers()
+        toldAddresses = HostNetwork.routableAddresses()
         var gossip = GossipConfiguration()
         gossip.packetLimit = settings.packetLimit
         if !settings.join.isEmpty { gossip.seedTimeout = settings.seedTimeout }
@@ -115,7 +115,7 @@ struct PeerParts: Sendable {
             platforms: settings.platforms.map(\.description), labels: settings.labels, version: settings.version,
             slots: UInt16(clamping: settings.slots))
         metadata.capabilities = settings.configuredCapabilities.union(
-            LocalCapabilities.detect(DeviceListing(settings.devices)))
+            LocalCapabilities.detect(CDIDeviceCache(settings.devices)))
         return metadata
     }
 

@@ -41,7 +41,7 @@ package final class CheckpointReplicator: Sendable {
         begin(results.withLock { $0.placed() })
         defer { begin(results.withLock { $0.ended(making: made) }) }
         if let (end, until) = last.withLock({ $0 }), end.outcome == nil, until > .now {
-            _ = try await withTimeLimit(until - .now) { try await end.value }
+            _ = try await withTimeout(until - .now) { try await end.value }
         }
         let outcome = try await step()
         usedMounts.withLock { $0.formUnion(mountIDs) }

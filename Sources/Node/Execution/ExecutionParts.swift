@@ -83,7 +83,7 @@ package struct ExecutionParts: Sendable {
         }
         slots = Slots(
             count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
-            memory: { [group = steps.controlGroup] in
+            memory: { [group = steps.cgroup] in
                 StepMemory(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
             })
         records = RecordIndex(
@@ -108,7 +108,7 @@ package struct ExecutionParts: Sendable {
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
-            lender: { try await ForwardedAgent.lend($0, of: $1, $2) })
+            lender: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
         exports = PeerExportService(
             runner: ExportRunner(
                 loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),
@@ -117,7 +117,7 @@ package struct ExecutionParts: Sendable {
         trial = RuntimeProbe(steps: steps, snapshots: snapshots)
         fitness = RuntimeHealth(logger: logger) { [trial] in try await trial.run() }
         board = ClaimServer()
-        mounts = steps.keepCacheMounts { [fetcher, disk, slots, board] in
+        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, board] in
             ClusterMounts(
                 $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
                 claims: Claims(board: board, dialer: cluster, logger: logger), jobs: jobs, logger: logger)

@@ -88,7 +88,7 @@ package final class ClusterHistory: BuildHistory {
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
             if !isCopied { await giveAway(entry) }
         }
-        _ = try? await withTimeLimit(Self.copyPatience) { try await tried.value }
+        _ = try? await withTimeout(Self.copyPatience) { try await tried.value }
     }
 
     private func giveAway(_ entry: HistoryEntry) async {

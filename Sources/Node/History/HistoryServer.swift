@@ -77,7 +77,7 @@ package struct HistoryServer: Sendable {
 
     private func next(on stream: any PeerStream) async throws -> [UInt8] {
         let silent = PeerCallError.idle(Self.silenceLimit)
-        let message = try await withTimeLimit(Self.silenceLimit, orThrow: silent) { try await stream.receive() }
+        let message = try await withTimeout(Self.silenceLimit, orThrow: silent) { try await stream.receive() }
         guard let message else { throw PeerCallError.ended }
         return message
     }

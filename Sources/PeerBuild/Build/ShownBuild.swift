@@ -23,9 +23,9 @@ struct ShownBuild {
     /// Call it before the command reads its input.
     static func prepareWithoutRoot(_ node: NodeOptions, _ environment: [String: String]) async throws {
         let choice = try node.choice(environment: environment)
-        guard NamespaceEntry.isNeeded, !choice.isExplicit else { return }
+        guard RootlessNamespace.isNeeded, !choice.isExplicit else { return }
         do { _ = try await NodeConnection.firstListening(choice.addresses) } catch is UnreachableError {
-            try NamespaceEntry.enter()
+            try RootlessNamespace.enter()
         }
     }
 

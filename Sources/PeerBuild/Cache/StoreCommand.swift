@@ -23,7 +23,7 @@ struct StoreCommand: AsyncParsableCommand {
         @Flag(help: "Takes damaged layers and blobs out of use.") var repair = false
 
         func run() async throws {
-            try NamespaceEntry.enter()
+            try RootlessNamespace.enter()
             let store = try StoreVerification(root: root, settingAside: repair)
             let damagedBlobs = try verifyBlobs(of: store)
             let damagedLayers = try verifyLayers(of: store)

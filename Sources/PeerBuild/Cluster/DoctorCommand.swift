@@ -71,7 +71,7 @@ struct DoctorCommand: AsyncParsableCommand {
     private func diagnoseMachine(_ environment: [String: String]) async -> [Finding] {
         var check = Finding.Check.node
         do {
-            try NamespaceEntry.enter()
+            try RootlessNamespace.enter()
             Terminal.printError("peerbuild: no node answers; checking this machine with a temporary one")
             check = .configuration
             let configuration = try settings(environment)

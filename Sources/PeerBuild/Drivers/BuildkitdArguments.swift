@@ -68,7 +68,7 @@ struct BuildkitdArguments {
         case _ where !isOn: break
         case "debug", "trace": settings.set(.logLevel, [name], origin: "--\(name)")
         case "cdi-disabled":
-            settings.devices = DeviceSettings()
+            settings.devices = CDISettings()
             settings.devices?.directories = []
         default: settings.remarks.append("--\(name) has no effect in PeerBuild")
         }

@@ -76,7 +76,7 @@ enum BuildkitdKeys {
             return (["bridge"], "CNI is not supported; steps get the node's own isolated network")
         case .networkRange:
             let lengths = 8...StepNetworkSettings.rangePrefixLengthMax
-            if let range = AddressBlock(text), lengths.contains(range.prefixLength) { return ([text], nil) }
+            if let range = IPv4Subnet(text), lengths.contains(range.prefixLength) { return ([text], nil) }
             return ([], "\"\(text)\" is no IPv4 range from /8 to /\(lengths.upperBound); the node chooses a free one")
         default: return (texts, nil)
         }

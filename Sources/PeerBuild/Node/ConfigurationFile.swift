@@ -192,7 +192,7 @@ struct ConfigurationFile {
 
     private mutating func readDevices(_ value: any TOMLValueConvertible) {
         guard let table = tableValue(value, ["cdi"]) else { return }
-        var devices = DeviceSettings()
+        var devices = CDISettings()
         var isDisabled = false
         for (key, value) in Self.entries(table) {
             let place = ["cdi", key]
@@ -247,8 +247,8 @@ struct ConfigurationFile {
     private mutating func readHTTPClient(_ value: any TOMLValueConvertible) {
         guard let table = tableValue(value, ["http-client"]) else { return }
         let keys: [String: WritableKeyPath<HTTPLimits, Duration>] = [
-            "connect-timeout": \.connect, "response-timeout": \.answer, "idle-timeout": \.silence,
-            "blob-timeout": \.blob, "retry-timeout": \.retry,
+            "connect-timeout": \.connectTimeout, "response-timeout": \.responseTimeout, "idle-timeout": \.idleTimeout,
+            "blob-timeout": \.blobTimeout, "retry-timeout": \.retryTimeout,
         ]
         var limits = HTTPLimits()
         for (key, value) in Self.entries(table) {

@@ -87,7 +87,7 @@ struct NodeCommand: AsyncParsableCommand {
         let environment = ProcessInfo.processInfo.environment
         let defaultFiles = ConfigurationFiles.existing(environment: environment, asBuildkitd: buildkitd != nil)
         if checkConfig { return try printConfiguration(environment, defaultFiles, as: buildkitd) }
-        try NamespaceEntry.enter()
+        try RootlessNamespace.enter()
         let inherited: InheritedSockets
         do { inherited = try InheritedSockets(environment: environment) } catch { throw NodeServiceError(error) }
         let configuration = try resolved(

@@ -108,7 +108,7 @@ struct NodeConfiguration: Sendable, Hashable {
     /// Changes to the `/etc/resolv.conf` of steps.
     var dns = DNSSettings()
     /// What steps may ask for by name.
-    var devices = DeviceSettings()
+    var devices = CDISettings()
     /// Such as `network.host`; what a build may be given if its client allows it too.
     var entitlements: Set<Entitlement> = []
     /// An OCI runtime to run steps with; nil looks for `crun` and `runc` in PATH.
@@ -123,7 +123,7 @@ struct NodeConfiguration: Sendable, Hashable {
     /// Which network steps get that ask for none in particular.
     var networkMode = StepNetworkMode.automatic
     /// Where steps have their addresses; nil takes a range that the machine has no other use for.
-    var networkRange: AddressBlock?
+    var networkRange: IPv4Subnet?
     /// How much of the disk the node may have, and what goes first.
     var disk = DiskLimits()
 

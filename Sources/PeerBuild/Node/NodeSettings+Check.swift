@@ -214,7 +214,7 @@ extension NodeSettings {
             }
             guard let text = text(.networkRange) else { return }
             let longest = StepNetworkSettings.rangePrefixLengthMax
-            if let range = AddressBlock(text), (8...longest).contains(range.prefixLength) {
+            if let range = IPv4Subnet(text), (8...longest).contains(range.prefixLength) {
                 result.networkRange = range
             } else {
                 fault(

@@ -84,7 +84,7 @@ struct NodeSettings: Sendable {
     /// Nil without a `[dns]` table.
     var dns: DNSSettings?
     /// Nil when nobody says anything about devices.
-    var devices: DeviceSettings?
+    var devices: CDISettings?
     /// Policies of collections; nil when nobody gives any.
     var policies: [DiskLimits.Policy]?
     /// Warnings for the log, of what was asked for and has no effect.

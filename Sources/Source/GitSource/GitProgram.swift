@@ -59,11 +59,11 @@ struct GitProgram: Sendable {
         /// For messages: `fetch`, `read the refs of`.
         var doing: String
         var remote: GitRemote
-        var limits: WatchedProgram.Limits
+        var limits: SupervisedProgram.Limits
 
         private init(_ doing: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
             (self.doing, self.remote) = (doing, remote)
-            limits = .init(total: timeout, silence: idleTimeout, outputBytesMax: 8 << 20)
+            limits = .init(timeout: timeout, idleTimeout: idleTimeout, outputBytesMax: 8 << 20)
         }
 
         /// Work in a local repository.
@@ -94,7 +94,7 @@ struct GitProgram: Sendable {
     /// Runs another program under the same rules: its path, then its arguments.
     @discardableResult
     func runTool(_ command: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
-        let program = WatchedProgram(
+        let program = SupervisedProgram(
             // Files of a tree have the same modes on every node.
             command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
             environment: variables(for: work.remote), directory: directory, limits: work.limits)
@@ -117,13 +117,13 @@ struct GitProgram: Sendable {
             throw GitError.failed(
                 doing: work.doing, remote: work.remote.shownURL, words: work.remote.masked(GitSpeech.lastWords(words)))
         case .cancelled: throw CancellationError()
-        case .late, .silent:
-            let limit = end == .late ? work.limits.total : work.limits.silence
+        case .timedOut, .idleTimedOut:
+            let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
             throw GitError.stopped(
                 doing: work.doing, remote: work.remote.shownURL,
-                why: "git \(end == .late ? "was not ready" : "said nothing") for \(limit.components.seconds) s; "
+                why: "git \(end == .timedOut ? "was not ready" : "said nothing") for \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
-        case .tooLong:
+        case .outputTooLarge:
             throw GitError.stopped(
                 doing: work.doing, remote: work.remote.shownURL,
                 why: "git printed more than \(work.limits.outputBytesMax >> 20) MiB")

@@ -111,8 +111,8 @@ package actor RepositoryStore {
 
     /// `text` describes the repository if its use succeeded.
     private func end(_ name: String, text: String?) {
-        let directory = KeptDirectory(path: "\(root)/repositories/\(name)")
-        if let text { directory.noteUse(text, at: UnixTime.now() / 1_000_000_000) }
+        let directory = PersistentDirectory(path: "\(root)/repositories/\(name)")
+        if let text { directory.recordUse(text, at: UnixTime.now() / 1_000_000_000) }
         uses[name]?.count -= 1
         if uses[name]?.count == 0 { uses[name] = nil }
     }
@@ -162,9 +162,9 @@ package actor RepositoryStore {
     // MARK: The disk account
 
     /// The repositories with their directories, for the disk account.
-    package func usage() -> [(name: String, directory: KeptDirectory, isInUse: Bool)] {
+    package func usage() -> [(name: String, directory: PersistentDirectory, isInUse: Bool)] {
         (DirectoryListing.names(root + "/repositories") ?? []).map { name in
-            (name, KeptDirectory(path: "\(root)/repositories/\(name)"), uses[name] != nil)
+            (name, PersistentDirectory(path: "\(root)/repositories/\(name)"), uses[name] != nil)
         }
     }
 

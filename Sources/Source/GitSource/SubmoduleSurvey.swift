@@ -30,7 +30,7 @@ struct SubmoduleSurvey: Sendable {
     /// - Throws: `CancellationError`; a repository that cannot be read is a finding.
     func run(on start: CommitPlace) async throws -> Finding {
         do {
-            return try await withTimeLimit(Self.timeMax) { try await follow(start) } ?? .unknown
+            return try await withTimeout(Self.timeMax) { try await follow(start) } ?? .unknown
         } catch {
             try Task.checkCancellation()
             return .unknown

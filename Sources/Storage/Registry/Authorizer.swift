@@ -67,7 +67,7 @@ actor Authorizer {
 
     /// The header for the next attempt after a 401 or 403; nil when no method is left that is not in `tried`.
     func grant(
-        for target: Target, after answer: HTTPAnswer, to rejected: Grant?, tried: inout Set<Method>
+        for target: Target, after answer: HTTPResponse, to rejected: Grant?, tried: inout Set<Method>
     ) async throws -> Grant? {
         let challenges = answer.values(of: "WWW-Authenticate").flatMap(AuthChallenge.parse)
         var candidates: [Method] = []

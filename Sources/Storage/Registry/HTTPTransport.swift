@@ -18,13 +18,13 @@ final class HTTPTransport: Sendable {
     /// Sends one request, with the endpoint's TLS settings; `host` is for messages.
     func exchange(
         _ request: HTTPRequest, endpoint: RegistryEndpoint, host: String, subject: String
-    ) async throws -> HTTPAnswer {
+    ) async throws -> HTTPResponse {
         var request = request
         request.set("User-Agent", "peerbuild")
         request.waiting = waiting
         let variants = try Self.variants(of: request, for: endpoint, subject: subject)
         let preferred = preferredVariants.withLock { $0[host] }
-        var failures: [HTTPFailure] = []
+        var failures: [HTTPError] = []
         for index in variants.indices.filter({ $0 == preferred }) + variants.indices.filter({ $0 != preferred }) {
             let isFallback = variants[index].url != request.url
             // A connection that broke after the handshake shows that the server has TLS.
@@ -35,9 +35,9 @@ final class HTTPTransport: Sendable {
                 if isFallback, answer.status == 400, !failures.isEmpty { break }
                 if variants.count > 1 { preferredVariants.withLock { $0[host] = index } }
                 return answer
-            } catch let failure as HTTPFailure {
+            } catch let failure as HTTPError {
                 failures.append(failure)
-                if failure.kind == .silent || failure.kind == .request { break }
+                if failure.kind == .timedOut || failure.kind == .request { break }
             }
         }
         throw Self.mapped(failures.first { $0.retryReason != nil } ?? failures[0], subject: subject, host: host)
@@ -45,11 +45,11 @@ final class HTTPTransport: Sendable {
 
     /// `error` as an error of a registry; cancellation stays what it is.
     static func mapped(_ error: any Error, subject: String, host: String) -> any Error {
-        guard let failure = error as? HTTPFailure else { return error }
+        guard let failure = error as? HTTPError else { return error }
         let kind: RegistryError.Kind =
             switch failure.kind {
             case .connect, .broken: .unreachable
-            case .silent: .silent
+            case .timedOut: .silent
             case .tls: .tls
             case .request: .invalid
             }

@@ -94,7 +94,7 @@ extension Repository {
     /// Takes what is missing of a blob from the answer to `ask`.
     private func receive(
         _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source,
-        _ ask: (_ subject: String, _ headers: [(String, String)]) async throws -> HTTPAnswer
+        _ ask: (_ subject: String, _ headers: [(String, String)]) async throws -> HTTPResponse
     ) async throws {
         if let fault = wrongBlobs.withLock({ $0[source.url] }) { throw fault }
         let subject = reference.name + "@" + descriptor.digest.description
@@ -205,7 +205,7 @@ private actor BlobTransfer {
 
     func finish(subject: String, _ source: Source) throws {
         guard received == descriptor.size else {
-            let failure = HTTPFailure(.broken, "the blob ended after \(received) of \(descriptor.size) bytes")
+            let failure = HTTPError(.broken, "the blob ended after \(received) of \(descriptor.size) bytes")
             throw HTTPTransport.mapped(failure, subject: subject, host: source.host)
         }
         let actual = hasher.finish()

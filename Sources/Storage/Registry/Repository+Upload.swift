@@ -25,7 +25,7 @@ extension Repository {
             if try await unlessDenied({ try await has(descriptor.digest, subject: subject) }) == true {
                 return .alreadyThere
             }
-            var started: HTTPAnswer?
+            var started: HTTPResponse?
             for other in mountSources where other != reference.repository && started == nil {
                 let query = "?mount=" + descriptor.digest.description + "&from=" + URLText.queryEscaped(other)
                 let answer = try await unlessDenied {
@@ -47,7 +47,7 @@ extension Repository {
         }
     }
 
-    private func startUpload(_ query: String, scopes: [String], subject: String) async throws -> HTTPAnswer {
+    private func startUpload(_ query: String, scopes: [String], subject: String) async throws -> HTTPResponse {
         try await send("POST", "blobs/uploads/" + query, endpoint: pushEndpoint, scopes: scopes, subject: subject)
     }
 

@@ -177,7 +177,7 @@ package final class Repository: Sendable {
     func send(
         _ method: String, _ path: String, endpoint: RegistryEndpoint, scopes: [String], subject: String,
         headers: [(String, String)] = [], body: HTTPBody? = nil, transfersBlob: Bool = false
-    ) async throws -> HTTPAnswer {
+    ) async throws -> HTTPResponse {
         var request = HTTPRequest(method, url: endpoint.url(repository: reference.repository, path: path), body: body)
         request.headers = headers
         request.transfersBlob = transfersBlob
@@ -187,7 +187,7 @@ package final class Repository: Sendable {
     /// Sends a request and follows redirects; each host on the way gets only the credentials for that host.
     func send(
         _ request: HTTPRequest, endpoint: RegistryEndpoint, scopes: [String], subject: String
-    ) async throws -> HTTPAnswer {
+    ) async throws -> HTTPResponse {
         var request = request
         request.followsRedirects = false
         for _ in 0...HTTPLimits.redirectsMax {
@@ -211,7 +211,7 @@ package final class Repository: Sendable {
     private static let challengesMax = 5
 
     /// Sends a request to one host, and again while that rejects it and other credentials remain to be tried.
-    private func authenticating(_ request: HTTPRequest, for target: Authorizer.Target) async throws -> HTTPAnswer {
+    private func authenticating(_ request: HTTPRequest, for target: Authorizer.Target) async throws -> HTTPResponse {
         let endpoint = target.endpoint
         let mayAuthenticate = endpoint.maySendCredentials(to: request.url)
         var grant = mayAuthenticate ? try await authorizer.grant(for: target) : nil

@@ -24,7 +24,7 @@ package enum SnapshotError: Error, CustomStringConvertible {
             "a snapshot of \(count) layers: overlayfs takes \(SnapshotStore.layersMax) at most"
         case .diskFull(let path): "no space left on the file system of \(path): free some or move --root"
         case .system(let call, let path, let code):
-            "\(call) \(path): \(SystemError(call, code: code).rootlessObstacle ?? String(cString: strerror(code)))"
+            "\(call) \(path): \(SystemError(call, code: code).rootlessLimitation ?? String(cString: strerror(code)))"
         case .corruptLayer(let id, let why): "layer \(id) on disk is damaged: \(why)"
         case .unsupported(let path, let why): "\(path): \(why)"
         case .manifest(let error): error.description

@@ -22,10 +22,10 @@ package struct SystemError: Error, Hashable, Sendable, CustomStringConvertible {
     package var isDiskFull: Bool { code == ENOSPC || code == EDQUOT }
 
     /// Why the call needs a node with root; nil if it failed for another reason.
-    package var rootlessObstacle: String? { UserNamespace.current?.obstacle(to: call, code: code) }
+    package var rootlessLimitation: String? { UserNamespace.current?.limitation(to: call, code: code) }
 
     package var description: String {
-        "\(path.isEmpty ? call : "\(call) \(path)"): \(rootlessObstacle ?? Self.text(of: code))"
+        "\(path.isEmpty ? call : "\(call) \(path)"): \(rootlessLimitation ?? Self.text(of: code))"
     }
 
     private static func text(of code: Int32) -> String {

@@ -15,7 +15,7 @@ package struct UserNamespace: Hashable, Sendable {
     /// The names of overlayfs' own attributes begin like this: only the machine's root can write `trusted.*`.
     package static let overlayPrefix = current == nil ? "trusted.overlay." : "user.overlay."
     /// The names of the node's notes on directories begin like this; overlayfs hides both forms.
-    package static let notePrefix = current == nil ? "trusted.peerbuild." : "user.overlay.peerbuild."
+    package static let attributePrefix = current == nil ? "trusted.peerbuild." : "user.overlay.peerbuild."
 
     package init(users: IDMap, groups: IDMap) {
         self.users = users
@@ -26,16 +26,16 @@ package struct UserNamespace: Hashable, Sendable {
     package var idCount: Int { min(users.count, groups.count) }
 
     /// Why higher ids do not work, with the remedy.
-    package var idLimit: String {
+    package var idLimitMessage: String {
         "a rootless node has only the user and group ids 0 to \(idCount - 1) (/etc/subuid and /etc/subgid can give it more)"
     }
 
     /// Why a system call failed here that the machine's root could make; nil for other failures.
     ///
     /// `call` is as in `SystemError`.
-    package func obstacle(to call: String, code: Int32) -> String? {
+    package func limitation(to call: String, code: Int32) -> String? {
         let setsAttribute = call.hasSuffix("setxattr") || call.hasPrefix("set attribute")
-        if code == EINVAL, call.hasSuffix("chown") || call == "fchownat" || setsAttribute { return idLimit }
+        if code == EINVAL, call.hasSuffix("chown") || call == "fchownat" || setsAttribute { return idLimitMessage }
         guard code == EPERM else { return nil }
         if call.hasPrefix("mknod") { return "a rootless node cannot make device files" }
         guard setsAttribute else { return nil }

@@ -28,7 +28,7 @@ package struct Backoff: Sendable {
 
     /// A schedule whose delays add up to `limits.retry`, with at most `attemptsMax` attempts.
     package init(_ limits: HTTPLimits, attemptsMax: Int = .max) {
-        timeout = limits.retry
+        timeout = limits.retryTimeout
         delay = limits.retryDelay
         self.attemptsMax = attemptsMax
     }

@@ -6,14 +6,14 @@ internal import Synchronization
 // @unchecked: `running` is used on the thread only; libcurl allows `curl_multi_wakeup` from any thread.
 final class CurlThread: @unchecked Sendable {
     /// How often the limits of silent transfers are looked at.
-    private static let watchMilliseconds: CInt = 500
+    private static let timeoutCheckIntervalMilliseconds: CInt = 500
     private static let idleMilliseconds: CInt = 60_000
     private static let isReady: Bool = curl_global_init(Int(CURL_GLOBAL_DEFAULT)) == CURLE_OK
 
     private enum Command: Sendable {
-        case start(Transfer)
-        case resume(Transfer)
-        case end(Transfer)
+        case start(HTTPTransfer)
+        case resume(HTTPTransfer)
+        case end(HTTPTransfer)
     }
 
     private struct Inbox {
@@ -41,14 +41,14 @@ final class CurlThread: @unchecked Sendable {
 
     private var handle: UnsafeMutableRawPointer { UnsafeMutableRawPointer(multi) }
 
-    func start(_ transfer: Transfer) { tell(.start(transfer)) }
-    func resume(_ transfer: Transfer) { tell(.resume(transfer)) }
+    func start(_ transfer: HTTPTransfer) { submit(.start(transfer)) }
+    func resume(_ transfer: HTTPTransfer) { submit(.resume(transfer)) }
 
     /// Ends a transfer that nobody waits for any more; one that is over stays as it is.
-    func end(_ transfer: Transfer) {
+    func end(_ transfer: HTTPTransfer) {
         guard !transfer.isOver else { return }
         transfer.fail(CancellationError())
-        tell(.end(transfer))
+        submit(.end(transfer))
     }
 
     func stop() {
@@ -60,15 +60,15 @@ final class CurlThread: @unchecked Sendable {
         }
     }
 
-    private func tell(_ command: Command) {
-        let isHeard = inbox.withLock { inbox in
+    private func submit(_ command: Command) {
+        let isQueued = inbox.withLock { inbox in
             guard !inbox.isStopping else { return false }
             inbox.commands.append(command)
             curl_multi_wakeup(handle)
             return true
         }
-        guard isHeard else {
-            if case .start(let transfer) = command { transfer.fail(HTTPFailure(.request, "the client was shut down")) }
+        guard isQueued else {
+            if case .start(let transfer) = command { transfer.fail(HTTPError(.request, "the client was shut down")) }
             return
         }
     }
@@ -81,21 +81,21 @@ final class CurlThread: @unchecked Sendable {
                 defer { inbox.commands = [] }
                 return (inbox.commands, inbox.isStopping)
             }
-            for command in commands { carryOut(command) }
+            for command in commands { execute(command) }
             if isStopping { break }
             var active: CInt = 0
             curl_multi_perform(handle, &active)
             for transfer in running.values { transfer.flush() }
-            collect()
-            watch()
-            let timeout = running.isEmpty ? Self.idleMilliseconds : Self.watchMilliseconds
+            closeFinished()
+            checkTimeouts()
+            let timeout = running.isEmpty ? Self.idleMilliseconds : Self.timeoutCheckIntervalMilliseconds
             curl_multi_poll(handle, nil, 0, timeout, nil)
         }
-        for transfer in running.values { close(transfer, .failure(HTTPFailure(.request, "the client was shut down"))) }
+        for transfer in running.values { close(transfer, .failure(HTTPError(.request, "the client was shut down"))) }
         curl_multi_cleanup(handle)
     }
 
-    private func carryOut(_ command: Command) {
+    private func execute(_ command: Command) {
         switch command {
         case .start(let transfer):
             guard !transfer.isOver else { return }
@@ -113,7 +113,7 @@ final class CurlThread: @unchecked Sendable {
     }
 
     /// Ends what libcurl is done with.
-    private func collect() {
+    private func closeFinished() {
         var left: CInt = 0
         while let message = curl_multi_info_read(handle, &left) {
             guard message.pointee.msg == CURLMSG_DONE, let easy = message.pointee.easy_handle,
@@ -124,10 +124,10 @@ final class CurlThread: @unchecked Sendable {
     }
 
     /// Ends transfers whose other side has said nothing for too long.
-    private func watch() {
+    private func checkTimeouts() {
         let now = ContinuousClock.now
         for transfer in running.values {
-            if let failure = transfer.silence(at: now) { close(transfer, .failure(failure)) }
+            if let failure = transfer.timeoutError(at: now) { close(transfer, .failure(failure)) }
         }
     }
 

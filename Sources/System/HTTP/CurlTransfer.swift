@@ -6,25 +6,25 @@ final class CurlTransfer {
     private static let bufferBytes = 512 << 10
     private static let httpScheme = "http,https"
 
-    let transfer: Transfer
+    let transfer: HTTPTransfer
     let easy: UnsafeMutableRawPointer
     private let limits: HTTPLimits
-    private let words: UnsafeMutablePointer<CChar>
+    private let errorBuffer: UnsafeMutablePointer<CChar>
     private var list: UnsafeMutablePointer<curl_slist>?
-    private var lines = HeadLines()
+    private var lines = HeaderParser()
     private var isSent = false
-    private var isAnswered = false
+    private var hasResponse = false
     private var hasBody = false
-    private var lastHeard = ContinuousClock.now
-    private var isNoticed = false
+    private var lastActivity = ContinuousClock.now
+    private var isReportedWaiting = false
 
-    init(_ transfer: Transfer, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPFailure) {
-        guard let easy = curl_easy_init() else { throw HTTPFailure(.request, "out of memory for libcurl") }
+    init(_ transfer: HTTPTransfer, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPError) {
+        guard let easy = curl_easy_init() else { throw HTTPError(.request, "out of memory for libcurl") }
         self.transfer = transfer
         self.easy = easy
         self.limits = limits
-        words = .allocate(capacity: Int(CURL_ERROR_SIZE))
-        words.initialize(repeating: 0, count: Int(CURL_ERROR_SIZE))
+        errorBuffer = .allocate(capacity: Int(CURL_ERROR_SIZE))
+        errorBuffer.initialize(repeating: 0, count: Int(CURL_ERROR_SIZE))
         setCallbacks()
         setRequest(transfer.request)
         setConnection()
@@ -35,46 +35,46 @@ final class CurlTransfer {
     deinit {
         curl_easy_cleanup(easy)
         curl_slist_free_all(list)
-        words.deallocate()
+        errorBuffer.deallocate()
     }
 
     func flush() { transfer.flush() }
 
     func resume() {
         transfer.sendingResumed()
-        heard()
+        recordActivity()
         curl_easy_pause(easy, CURLPAUSE_CONT)
     }
 
-    private func heard() {
-        lastHeard = .now
+    private func recordActivity() {
+        lastActivity = .now
         notice(false)
     }
 
     /// Tells the request that it waits, or waits no more.
     private func notice(_ isWaiting: Bool) {
-        guard isWaiting != isNoticed else { return }
-        isNoticed = isWaiting
+        guard isWaiting != isReportedWaiting else { return }
+        isReportedWaiting = isWaiting
         transfer.request.waiting?("waiting for " + Self.host(of: transfer.request.url), !isWaiting)
     }
 
     // MARK: The end
 
     /// Why the transfer has to end now, as the other side keeps it waiting.
-    func silence(at now: ContinuousClock.Instant) -> HTTPFailure? {
-        guard !transfer.waitsForItself else {
-            heard()
+    func timeoutError(at now: ContinuousClock.Instant) -> HTTPError? {
+        guard !transfer.isBlockedLocally else {
+            recordActivity()
             return nil
         }
-        let wait = now - lastHeard
-        if wait >= limits.notice { notice(true) }
+        let wait = now - lastActivity
+        if wait >= limits.noticeDelay { notice(true) }
         // libcurl has the limit of connecting.
         guard isSent else { return nil }
-        let usual = isAnswered ? limits.silence : limits.answer
-        let limit = transfer.request.transfersBlob && !hasBody ? max(usual, limits.blob) : usual
+        let usual = hasResponse ? limits.idleTimeout : limits.responseTimeout
+        let limit = transfer.request.transfersBlob && !hasBody ? max(usual, limits.blobTimeout) : usual
         guard wait >= limit else { return nil }
-        let when = isAnswered ? "in the middle of its answer" : "after it had accepted the connection"
-        return HTTPFailure(.silent, "it said nothing for \(limit.components.seconds) s \(when)")
+        let when = hasResponse ? "in the middle of its answer" : "after it had accepted the connection"
+        return HTTPError(.timedOut, "it said nothing for \(limit.components.seconds) s \(when)")
     }
 
     private static func host(of url: String) -> String {
@@ -87,23 +87,23 @@ final class CurlTransfer {
         guard code != CURLE_OK else { return .success(()) }
         notice(false)
         if code == CURLE_COULDNT_CONNECT, peerbuild_curl_errno(easy) == ECONNREFUSED {
-            return .failure(HTTPFailure(.connect, "connection refused"))
+            return .failure(HTTPError(.connect, "connection refused"))
         }
         if code == CURLE_COULDNT_RESOLVE_HOST, !isSent {
             // Clients search for these words of Go's.
             let name = Self.host(of: transfer.request.url).prefix { $0 != ":" }
-            return .failure(HTTPFailure(.connect, "dial tcp: lookup \(name): no such host", retryReason: .unknownHost))
+            return .failure(HTTPError(.connect, "dial tcp: lookup \(name): no such host", retryReason: .unknownHost))
         }
-        let detail = String(cString: words)
+        let detail = String(cString: errorBuffer)
         let text = detail.isEmpty ? String(cString: curl_easy_strerror(code)) : detail
         let reason: RetryReason? = code == CURLE_OPERATION_TIMEDOUT ? .timeout : nil
-        return .failure(HTTPFailure(kind(of: code, detail: detail), text, retryReason: reason))
+        return .failure(HTTPError(kind(of: code, detail: detail), text, retryReason: reason))
     }
 
-    private func kind(of code: CURLcode, detail: String) -> HTTPFailure.Kind {
+    private func kind(of code: CURLcode, detail: String) -> HTTPError.Kind {
         switch code {
         case CURLE_COULDNT_RESOLVE_HOST, CURLE_COULDNT_RESOLVE_PROXY, CURLE_COULDNT_CONNECT: .connect
-        case CURLE_OPERATION_TIMEDOUT: isSent ? .silent : .connect
+        case CURLE_OPERATION_TIMEDOUT: isSent ? .timedOut : .connect
         // A load balancer without a backend closes the connection during the handshake. libcurl has no code for that,
         // nor for a client certificate that TLS 1.3 rejects after the handshake.
         case CURLE_SSL_CONNECT_ERROR where detail.contains("SSL_connect:") || detail.contains("reset by peer"): .connect
@@ -128,7 +128,7 @@ final class CurlTransfer {
     private func set(_ option: CURLoption, _ value: String) { _ = peerbuild_curl_set_text(easy, option, value) }
 
     private func setCallbacks() {
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_ERRORBUFFER, words)
+        _ = peerbuild_curl_set_pointer(easy, CURLOPT_ERRORBUFFER, errorBuffer)
         _ = peerbuild_curl_set_pointer(easy, CURLOPT_HEADERDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_HEADERFUNCTION) { bytes, size, count, context in
             CurlTransfer.of(context)?.receivedLine(UnsafeRawBufferPointer(start: bytes, count: size * count))
@@ -137,7 +137,7 @@ final class CurlTransfer {
         _ = peerbuild_curl_set_pointer(easy, CURLOPT_WRITEDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_WRITEFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
-            self.heard()
+            self.recordActivity()
             self.hasBody = true
             let piece = UnsafeRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.received(piece) ? size * count : Int(CURL_WRITEFUNC_PAUSE)
@@ -145,7 +145,7 @@ final class CurlTransfer {
         _ = peerbuild_curl_set_pointer(easy, CURLOPT_READDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_READFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
-            self.heard()
+            self.recordActivity()
             let buffer = UnsafeMutableRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.take(into: buffer) ?? Int(CURL_READFUNC_PAUSE)
         }
@@ -158,7 +158,7 @@ final class CurlTransfer {
         _ = peerbuild_curl_set_start(easy) { context, _, _, _, _ in
             guard let self = CurlTransfer.of(context) else { return CURL_PREREQFUNC_ABORT }
             self.isSent = true
-            self.heard()
+            self.recordActivity()
             return CURL_PREREQFUNC_OK
         }
     }
@@ -193,7 +193,7 @@ final class CurlTransfer {
         set(CURLOPT_TCP_KEEPIDLE, 15)
         set(CURLOPT_TCP_KEEPINTVL, 5)
         set(CURLOPT_HTTP_VERSION, CURL_HTTP_VERSION_2TLS)
-        set(CURLOPT_CONNECTTIMEOUT_MS, Int(limits.connect / .milliseconds(1)))
+        set(CURLOPT_CONNECTTIMEOUT_MS, Int(limits.connectTimeout / .milliseconds(1)))
     }
 
     private func setProxy(_ proxy: String?, _ environment: HTTPEnvironment) {
@@ -228,24 +228,24 @@ final class CurlTransfer {
     // MARK: The head
 
     private func receivedLine(_ line: UnsafeRawBufferPointer) {
-        heard()
+        recordActivity()
         guard let head = lines.take(String(decoding: line, as: UTF8.self)) else { return }
         // libcurl would also undo `x-gzip`, which servers write for archives that are to stay packed.
         let encoding = head.headers.last { $0.name.lowercased() == "content-encoding" }?.value.lowercased()
         if encoding != "gzip" { set(CURLOPT_HTTP_CONTENT_DECODING, 0) }
-        isAnswered = true
+        hasResponse = true
         transfer.received(head)
     }
 }
 
 /// Joins the lines of heads, and leaves out those that are followed by another, such as `100 Continue`.
-private struct HeadLines {
+private struct HeaderParser {
     private var status = 0
     private var reason = ""
     private var headers: [(name: String, value: String)] = []
 
     /// The head, when `line` ends the one that counts.
-    mutating func take(_ line: String) -> Transfer.Head? {
+    mutating func take(_ line: String) -> HTTPTransfer.Head? {
         let line = line.trimmingCharacters(in: .whitespacesAndNewlines)
         if line.hasPrefix("HTTP/") {
             let parts = line.split(separator: " ", maxSplits: 2)
@@ -262,6 +262,6 @@ private struct HeadLines {
             return nil
         }
         guard status >= 200 else { return nil }
-        return Transfer.Head(status: status, reason: reason, headers: headers)
+        return HTTPTransfer.Head(status: status, reason: reason, headers: headers)
     }
 }

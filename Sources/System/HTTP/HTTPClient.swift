@@ -17,37 +17,37 @@ package final class HTTPClient: Sendable {
     /// Sends a request and returns the head of its answer, after redirects.
     ///
     /// - Throws: `HTTPFailure`, what reading the body threw, or `CancellationError`.
-    package func send(_ request: HTTPRequest) async throws -> HTTPAnswer {
+    package func send(_ request: HTTPRequest) async throws -> HTTPResponse {
         // Not left to libcurl, because each URL needs its own choice of proxy.
         var request = request
         for _ in 0...HTTPLimits.redirectsMax {
-            let answer = try await sendOnce(request)
-            guard request.followsRedirects, let next = try request.redirected(by: answer) else { return answer }
-            await answer.discard()
+            let response = try await sendOnce(request)
+            guard request.followsRedirects, let next = try request.redirected(by: response) else { return response }
+            await response.discard()
             request = next
         }
-        throw HTTPFailure(.request, "more than \(HTTPLimits.redirectsMax) redirects")
+        throw HTTPError(.request, "more than \(HTTPLimits.redirectsMax) redirects")
     }
 
     /// Sends the request that `make` returns, and a new one after each temporary failure while `backoff` allows.
     ///
     /// - Returns: the last response, whatever its status.
-    package func send(retrying backoff: Backoff, _ make: () async throws -> HTTPRequest) async throws -> HTTPAnswer {
+    package func send(retrying backoff: Backoff, _ make: () async throws -> HTTPRequest) async throws -> HTTPResponse {
         var backoff = backoff
         while true {
             let request = try await make()
             do {
-                let answer = try await send(request)
-                guard try await backoff.wait(after: answer.retryReason) else { return answer }
-            } catch let failure as HTTPFailure {
+                let response = try await send(request)
+                guard try await backoff.wait(after: response.retryReason) else { return response }
+            } catch let failure as HTTPError {
                 guard try await backoff.wait(after: failure.retryReason) else { throw failure }
             }
         }
     }
 
-    private func sendOnce(_ request: HTTPRequest) async throws -> HTTPAnswer {
+    private func sendOnce(_ request: HTTPRequest) async throws -> HTTPResponse {
         try Task.checkCancellation()
-        let transfer = Transfer(request)
+        let transfer = HTTPTransfer(request)
         let owner = TransferOwner(transfer, on: thread)
         let head = try await withTaskCancellationHandler {
             thread.start(transfer)
@@ -59,21 +59,21 @@ package final class HTTPClient: Sendable {
         } onCancel: {
             thread.end(transfer)
         }
-        return HTTPAnswer(
+        return HTTPResponse(
             url: request.url, status: head.status, reason: head.reason, headers: head.headers,
-            body: HTTPPieces(owner: owner))
+            body: HTTPResponseBody(owner: owner))
     }
 
     /// Gives the bytes of a body as the connection takes them, until there is an answer.
-    private func feed(_ transfer: Transfer, _ body: HTTPBody) async {
-        while let want = await transfer.nextWant() {
+    private func feed(_ transfer: HTTPTransfer, _ body: HTTPBody) async {
+        while let bodyRead = await transfer.nextBodyRead() {
             do {
-                let count = Int(min(Int64(Self.pieceBytes), body.size - want.offset))
-                let bytes = count > 0 ? try body.read(want.offset, count) : []
+                let count = Int(min(Int64(Self.pieceBytes), body.size - bodyRead.offset))
+                let bytes = count > 0 ? try body.read(bodyRead.offset, count) : []
                 guard count == 0 || !bytes.isEmpty else {
-                    throw HTTPFailure(.request, "its body ended after \(want.offset) of \(body.size) bytes")
+                    throw HTTPError(.request, "its body ended after \(bodyRead.offset) of \(body.size) bytes")
                 }
-                transfer.supply(bytes, for: want)
+                transfer.supply(bytes, for: bodyRead)
                 thread.resume(transfer)
             } catch {
                 transfer.fail(error)

@@ -36,16 +36,16 @@ package struct HTTPRequest: Sendable {
     /// The request that follows a redirect; nil when `answer` is none.
     ///
     /// Credentials do not go to another origin.
-    package func redirected(by answer: HTTPAnswer) throws(HTTPFailure) -> HTTPRequest? {
-        guard [301, 302, 303, 307, 308].contains(answer.status), let location = answer.header("Location") else {
+    package func redirected(by response: HTTPResponse) throws(HTTPError) -> HTTPRequest? {
+        guard [301, 302, 303, 307, 308].contains(response.status), let location = response.header("Location") else {
             return nil
         }
-        guard let old = HTTPAddress(answer.url), let new = HTTPAddress(location, relativeTo: answer.url) else {
-            throw HTTPFailure(.request, "it redirects to a malformed URL")
+        guard let old = HTTPAddress(response.url), let new = HTTPAddress(location, relativeTo: response.url) else {
+            throw HTTPError(.request, "it redirects to a malformed URL")
         }
         var next = self
         next.url = new.url
-        if answer.status == 303, method != "HEAD" { (next.method, next.body) = ("GET", nil) }
+        if response.status == 303, method != "HEAD" { (next.method, next.body) = ("GET", nil) }
         if !new.hasOrigin(of: old) {
             next.headers.removeAll { ["authorization", "cookie", "host"].contains($0.name.lowercased()) }
         }
@@ -90,43 +90,43 @@ package struct HTTPLimits: Sendable, Hashable {
     package static let redirectsMax = 10
 
     /// From the look-up of the name to the end of the TLS handshake.
-    package var connect: Duration
+    package var connectTimeout: Duration
     /// From the request to the first byte of its answer.
-    package var answer: Duration
+    package var responseTimeout: Duration
     /// Between two pieces of a body, either way.
-    package var silence: Duration
+    package var idleTimeout: Duration
     /// Replaces both, until the first byte of the response body, for a request that transfers a blob.
-    package var blob = Duration.seconds(600)
+    package var blobTimeout = Duration.seconds(600)
     /// The sum of the delays between the attempts of one operation; zero disables retries.
-    package var retry = Duration.seconds(30)
+    package var retryTimeout = Duration.seconds(30)
     /// The first of these delays; each further one doubles.
     package var retryDelay = Duration.milliseconds(250)
     /// Wait after which `HTTPRequest.waiting` is told.
-    package var notice: Duration
+    package var noticeDelay: Duration
     /// Connections to one host; further requests wait for one of them.
     package var connectionsPerHostMax: Int
 
     package init(
-        connect: Duration = .seconds(15), answer: Duration = .seconds(30), silence: Duration = .seconds(30),
-        notice: Duration = .seconds(3), connectionsPerHostMax: Int = 16
+        connectTimeout: Duration = .seconds(15), responseTimeout: Duration = .seconds(30),
+        idleTimeout: Duration = .seconds(30), noticeDelay: Duration = .seconds(3), connectionsPerHostMax: Int = 16
     ) {
-        self.connect = connect
-        self.answer = answer
-        self.silence = silence
-        self.notice = notice
+        self.connectTimeout = connectTimeout
+        self.responseTimeout = responseTimeout
+        self.idleTimeout = idleTimeout
+        self.noticeDelay = noticeDelay
         self.connectionsPerHostMax = connectionsPerHostMax
     }
 }
 
 /// Why a request got no answer, or not all of it.
-package struct HTTPFailure: Error, Sendable, Hashable, CustomStringConvertible {
+package struct HTTPError: Error, Sendable, Hashable, CustomStringConvertible {
     package enum Kind: Sendable, Hashable {
         /// The name has no address, nobody listens, or the connection did not open in time.
         case connect
         /// TLS could not be agreed on.
         case tls
         /// It accepted the connection and then said nothing for the time allowed.
-        case silent
+        case timedOut
         /// The connection broke, or the answer made no sense.
         case broken
         /// The request itself cannot be sent: a malformed address, a file that cannot be read.
@@ -145,7 +145,7 @@ package struct HTTPFailure: Error, Sendable, Hashable, CustomStringConvertible {
         let usual: RetryReason? =
             switch kind {
             case .connect: .unreachable
-            case .silent: .timeout
+            case .timedOut: .timeout
             case .broken: .serverError(retryAfter: nil)
             case .tls, .request: nil
             }

@@ -8,7 +8,7 @@ internal import Tasks
 /// Each connection has a thread, which sleeps while a task makes the response. Without connections there is one thread.
 package final class HTTPServer: Sendable {
     /// Makes the response to a request.
-    package typealias Handler = @Sendable (ServedRequest) async -> ServedResponse
+    package typealias Handler = @Sendable (HTTPServerRequest) async -> HTTPServerResponse
 
     /// Says which clients get answers.
     package enum Access: Sendable {
@@ -39,7 +39,7 @@ package final class HTTPServer: Sendable {
     /// `stop` has to follow.
     /// Everybody may ask for `openPaths`, whatever `access` says.
     package init(
-        listening socket: Int32, access: Access, openPaths: Set<String> = [], limits: ServingLimits = ServingLimits(),
+        listening socket: Int32, access: Access, openPaths: Set<String> = [], limits: HTTPServerLimits = HTTPServerLimits(),
         handler: @escaping Handler
     ) throws(StartError) {
         let responder = Responder(access: access, openPaths: openPaths, limits: limits, handler: handler)

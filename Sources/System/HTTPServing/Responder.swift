@@ -8,19 +8,19 @@ final class Responder: Sendable {
 
     private let access: HTTPServer.Access
     private let openPaths: Set<String>
-    private let limits: ServingLimits
+    private let limits: HTTPServerLimits
     private let handler: HTTPServer.Handler
     private let streams = Atomic(0)
-    let connections: ServedConnections
+    let connections: HTTPServerConnections
 
     init(
-        access: HTTPServer.Access, openPaths: Set<String>, limits: ServingLimits, handler: @escaping HTTPServer.Handler
+        access: HTTPServer.Access, openPaths: Set<String>, limits: HTTPServerLimits, handler: @escaping HTTPServer.Handler
     ) {
         self.access = access
         self.openPaths = openPaths
         self.limits = limits
         self.handler = handler
-        connections = ServedConnections(limit: limits.connectionsMax)
+        connections = HTTPServerConnections(limit: limits.connectionsMax)
     }
 
     /// The library calls it before a connection's thread starts, and before it closes the socket.
@@ -31,21 +31,21 @@ final class Responder: Sendable {
     }
 
     /// The library calls it with the head of a request, with each part of its body, and at its end.
-    static let callback: MHD_AccessHandlerCallback = { context, connection, path, method, _, _, bodyBytes, note in
-        guard let context, let connection, let path, let method, let note, bodyBytes?.pointee == 0 else {
+    static let callback: MHD_AccessHandlerCallback = { context, connection, path, method, _, _, bodyBytes, requestContext in
+        guard let context, let connection, let path, let method, let requestContext, bodyBytes?.pointee == 0 else {
             return peerbuild_http_no
         }
         let responder = Unmanaged<Responder>.fromOpaque(context).takeUnretainedValue()
-        let request = ServedRequest(
+        let request = HTTPServerRequest(
             method: String(cString: method), path: String(cString: path),
             query: Responder.values(peerbuild_http_query, of: connection),
             headers: Responder.values(peerbuild_http_header, of: connection))
-        guard note.pointee == nil else { return responder.answer(request, on: connection) }
+        guard requestContext.pointee == nil else { return responder.handle(request, on: connection) }
         // A response at the first call ends the connection, and no body is read.
-        if let refusal = responder.refusal(of: request, on: connection) {
-            return responder.send(refusal, on: connection)
+        if let rejection = responder.rejection(of: request, on: connection) {
+            return responder.send(rejection, on: connection)
         }
-        note.pointee = context
+        requestContext.pointee = context
         return peerbuild_http_yes
     }
 
@@ -65,15 +65,15 @@ final class Responder: Sendable {
         return values
     }
 
-    private func refusal(of request: ServedRequest, on connection: OpaquePointer) -> ServedResponse? {
+    private func rejection(of request: HTTPServerRequest, on connection: OpaquePointer) -> HTTPServerResponse? {
         guard request.method == "GET" || request.method == "HEAD" else {
-            var response = ServedResponse.text("this port answers GET and HEAD only", status: 405)
+            var response = HTTPServerResponse.text("this port answers GET and HEAD only", status: 405)
             response.headers["Allow"] = "GET, HEAD"
             return response
         }
         guard !openPaths.contains(request.path) else { return nil }
         switch access {
-        case .loopback where !request.namesLoopback:
+        case .loopback where !request.hasLoopbackHost:
             return .text(
                 "this node answers to localhost and 127.0.0.1 only; for other names start it with --http HOST:PORT",
                 status: 403)
@@ -84,22 +84,22 @@ final class Responder: Sendable {
         }
     }
 
-    private func answer(_ request: ServedRequest, on connection: OpaquePointer) -> MHD_Result {
+    private func handle(_ request: HTTPServerRequest, on connection: OpaquePointer) -> MHD_Result {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         let task = Task { await respond(to: request, by: stream) }
         let exchange = Exchange(
             stream: stream, task: task, connection: connection, among: connections, idleSeconds: limits.idleSeconds)
-        let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.answerSeconds)
+        let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
-        let late = "the node had no answer within \(limits.answerSeconds) s; try again"
+        let late = "the node had no answer within \(limits.responseTimeoutSeconds) s; try again"
         return send(head ?? .text(late, status: 503), on: connection, exchange: exchange)
     }
 
-    private func respond(to request: ServedRequest, by stream: ResponseStream) async {
+    private func respond(to request: HTTPServerRequest, by stream: ResponseStream) async {
         let response = await handler(request)
         guard case .stream(let write) = response.body, request.method == "GET" else {
             stream.begin(response)
-            return stream.end(well: true)
+            return stream.end(successfully: true)
         }
         defer { streams.subtract(1, ordering: .relaxed) }
         guard streams.add(1, ordering: .relaxed).newValue <= limits.streamsMax else {
@@ -109,13 +109,13 @@ final class Responder: Sendable {
         stream.begin(response)
         do {
             try await write(stream)
-            stream.end(well: true)
+            stream.end(successfully: true)
         } catch {
-            stream.end(well: false)
+            stream.end(successfully: false)
         }
     }
 
-    private func send(_ response: ServedResponse, on connection: OpaquePointer, exchange: Exchange? = nil) -> MHD_Result
+    private func send(_ response: HTTPServerResponse, on connection: OpaquePointer, exchange: Exchange? = nil) -> MHD_Result
     {
         let made: OpaquePointer?
         switch response.body {
@@ -143,12 +143,12 @@ private final class Exchange {
     private let stream: ResponseStream
     private let task: Task<Void, Never>
     private let connection: OpaquePointer
-    private let connections: ServedConnections
+    private let connections: HTTPServerConnections
     private let idleSeconds: Int
 
     init(
         stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer,
-        among connections: ServedConnections, idleSeconds: Int
+        among connections: HTTPServerConnections, idleSeconds: Int
     ) {
         connections.setBusy(true, connection)
         self.connections = connections

@@ -12,10 +12,10 @@ package final class ResponseStream: Sendable {
     }
 
     private struct State {
-        var head: ServedResponse?
+        var head: HTTPServerResponse?
         var unsent: [UInt8] = []
         /// Whether the writer has ended well; nil while it is at work.
-        var endedWell: Bool?
+        var succeeded: Bool?
         var isClosed = false
         var writers: [CheckedContinuation<Void, Never>] = []
     }
@@ -23,17 +23,17 @@ package final class ResponseStream: Sendable {
     private let state = Mutex(State())
     private let unsentBytesMax: Int
     /// An eventfd that wakes the thread.
-    private let bell: Int32
+    private let wakeup: Int32
 
     /// Nil when the process has no descriptor left.
     init?(unsentBytesMax: Int) {
-        let bell = eventfd(0, Int32(EFD_CLOEXEC | EFD_NONBLOCK))
-        guard bell >= 0 else { return nil }
-        self.bell = bell
+        let wakeup = eventfd(0, Int32(EFD_CLOEXEC | EFD_NONBLOCK))
+        guard wakeup >= 0 else { return nil }
+        self.wakeup = wakeup
         self.unsentBytesMax = unsentBytesMax
     }
 
-    deinit { _ = Glibc.close(bell) }
+    deinit { _ = Glibc.close(wakeup) }
 
     // MARK: The task's side
 
@@ -51,27 +51,27 @@ package final class ResponseStream: Sendable {
                 state.unsent += bytes
                 return true
             }
-            if isTaken { return ring() }
-            await waitForRoom()
+            if isTaken { return wake() }
+            await waitForCapacity()
         }
     }
 
     /// Sends text as UTF-8.
     package func write(_ text: String) async throws { try await write(Array(text.utf8)) }
 
-    func begin(_ head: ServedResponse) {
+    func begin(_ head: HTTPServerResponse) {
         state.withLock { $0.head = head }
-        ring()
+        wake()
     }
 
-    func end(well: Bool) {
-        state.withLock { $0.endedWell = well }
-        ring()
+    func end(successfully: Bool) {
+        state.withLock { $0.succeeded = successfully }
+        wake()
     }
 
-    private func ring() { eventfd_write(bell, 1) }
+    private func wake() { eventfd_write(wakeup, 1) }
 
-    private func waitForRoom() async {
+    private func waitForCapacity() async {
         await withTaskCancellationHandler {
             await withCheckedContinuation { writer in
                 let waits = state.withLock { state in
@@ -97,7 +97,7 @@ package final class ResponseStream: Sendable {
     // MARK: The thread's side
 
     /// Blocks until the handler has answered; nil after the time, or when the socket is shut down.
-    func head(socket: Int32, seconds: Int) -> ServedResponse? {
+    func head(socket: Int32, seconds: Int) -> HTTPServerResponse? {
         let deadline = ContinuousClock.now + .seconds(seconds)
         while true {
             if let head = state.withLock({ $0.head.take() }) { return head }
@@ -110,17 +110,17 @@ package final class ResponseStream: Sendable {
     /// Blocks until there are bytes, the writer has ended or the client has gone.
     func read(into buffer: UnsafeMutableRawBufferPointer, socket: Int32) -> Reading {
         while true {
-            let (count, endedWell) = state.withLock { state in
+            let (count, succeeded) = state.withLock { state in
                 let count = min(buffer.count, state.unsent.count)
                 buffer.copyBytes(from: state.unsent[..<count])
                 state.unsent.removeFirst(count)
-                return (count, state.endedWell)
+                return (count, state.succeeded)
             }
             if count > 0 {
                 wakeWriters()
                 return .bytes(count)
             }
-            if let endedWell { return endedWell ? .end : .broken }
+            if let succeeded { return succeeded ? .end : .broken }
             guard wait(socket: socket, for: Self.peerHasClosed, milliseconds: -1) else { return .broken }
         }
     }
@@ -137,11 +137,11 @@ package final class ResponseStream: Sendable {
     /// False when the socket has one of the events, or has failed.
     private func wait(socket: Int32, for events: Int16, milliseconds: Int32) -> Bool {
         var watched = [
-            pollfd(fd: socket, events: events, revents: 0), pollfd(fd: bell, events: Int16(POLLIN), revents: 0),
+            pollfd(fd: socket, events: events, revents: 0), pollfd(fd: wakeup, events: Int16(POLLIN), revents: 0),
         ]
         guard poll(&watched, 2, milliseconds) >= 0 else { return errno == EINTR }
         var count: eventfd_t = 0
-        eventfd_read(bell, &count)
+        eventfd_read(wakeup, &count)
         return watched[0].revents == 0
     }
 }

@@ -18,9 +18,9 @@ package struct DetachedSignature: Sendable, Hashable {
 
     private enum Kind { case openPGP, ssh }
 
-    private static let limits = WatchedProgram.Limits(
-        total: .seconds(60), silence: .seconds(60), outputBytesMax: 64 << 10)
-    private static let wordsBytesMax = 4 << 10
+    private static let limits = SupervisedProgram.Limits(
+        timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 64 << 10)
+    private static let errorOutputBytesMax = 4 << 10
 
     /// Whether a key that has expired since does not count.
     package var rejectsExpiredKeys = false
@@ -96,19 +96,19 @@ package struct DetachedSignature: Sendable, Hashable {
         guard FileManager.default.isExecutableFile(atPath: command[0]) else {
             throw Failure(description: "\(command[0]) is missing on this node; install the package \(package)")
         }
-        let program = WatchedProgram(
+        let program = SupervisedProgram(
             command: command, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits)
         let readsInput = kind == .ssh
-        let (end, output, words) = try await BlockingThread.run {
-            var words: [UInt8] = []
+        let (end, output, errorOutput) = try await BlockingThread.run {
+            var errorOutput: [UInt8] = []
             let input = readsInput ? try FileDescriptor.open(path, O_RDONLY) : nil
             let (end, output) = try program.run(input: input, cancellation: try CancellationSignal()) { piece in
-                words += piece.prefix(Self.wordsBytesMax - words.count)
+                errorOutput += piece.prefix(Self.errorOutputBytesMax - errorOutput.count)
             }
-            return (end, output, words)
+            return (end, output, errorOutput)
         }
         guard end == .exited(0) else {
-            let lines = String(decoding: words + output, as: UTF8.self).split(whereSeparator: \.isNewline)
+            let lines = String(decoding: errorOutput + output, as: UTF8.self).split(whereSeparator: \.isNewline)
                 .filter { !$0.hasPrefix("[GNUPG:]") }
             throw Failure(description: lines.last.map(String.init) ?? "\(command[0]) ended: \(end)")
         }

@@ -132,11 +132,11 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
 
 extension BoundedChannel: AsyncSequence {
     package struct AsyncIterator: AsyncIteratorProtocol {
-        fileprivate let handoff: BoundedChannel
+        fileprivate let channel: BoundedChannel
 
-        package mutating func next() async throws -> Element? { try await handoff.next() }
+        package mutating func next() async throws -> Element? { try await channel.next() }
     }
 
     /// Iterates over what `next` gives: an element goes to one iterator only.
-    package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(handoff: self) }
+    package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(channel: self) }
 }

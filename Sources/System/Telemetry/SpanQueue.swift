@@ -39,7 +39,7 @@ package final class SpanQueue: Sendable {
     package var droppedBytes: UInt64 { state.withLock { $0.dropped } }
 
     /// Counts a request that was taken and could not be delivered.
-    package func noteDropped(_ request: [UInt8]) { state.withLock { $0.dropped += UInt64(request.count) } }
+    package func recordDropped(_ request: [UInt8]) { state.withLock { $0.dropped += UInt64(request.count) } }
 
     func add(span: [UInt8]) { add(span, isForwarded: false) }
 

@@ -24,7 +24,7 @@ package final class ByteBlock: @unchecked Sendable {
 ///
 /// It belongs to whoever lends it and is written until the read's callback.
 // @unchecked: lent and filled on the loop's thread.
-package struct ReadRoom: @unchecked Sendable {
+package struct ReadBuffer: @unchecked Sendable {
     package let start: UnsafeMutablePointer<UInt8>
     package let count: Int
 

@@ -4,7 +4,7 @@ internal import CUV
 final class ConnectionBox: HandleBox, @unchecked Sendable {
     private var receive: (@Sendable (TCPConnection.ReadEvent) -> Void)?
     /// Lends memory for a read; nil reads into the loop's buffer.
-    private var lend: (@Sendable () -> ReadRoom)?
+    private var provideBuffer: (@Sendable () -> ReadBuffer)?
 
     static func make(loop: LoopThread) throws(UVError) -> ConnectionBox {
         let box = ConnectionBox(loop: loop, kind: UV_TCP)
@@ -43,11 +43,11 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
     }
 
     func startReading(
-        into lend: (@Sendable () -> ReadRoom)?, _ receive: @escaping @Sendable (TCPConnection.ReadEvent) -> Void
+        into provideBuffer: (@Sendable () -> ReadBuffer)?, _ receive: @escaping @Sendable (TCPConnection.ReadEvent) -> Void
     ) throws(UVError) {
         guard let stream else { throw .stopping("uv_read_start") }
         self.receive = receive
-        self.lend = lend
+        self.provideBuffer = provideBuffer
         let status = uv_read_start(
             stream,
             { handle, _, buffer in
@@ -62,10 +62,10 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
     }
 
     private func readTarget() -> uv_buf_t {
-        if let lend {
-            let room = lend()
+        if let provideBuffer {
+            let target = provideBuffer()
             return uv_buf_init(
-                UnsafeMutableRawPointer(room.start).assumingMemoryBound(to: CChar.self), UInt32(room.count))
+                UnsafeMutableRawPointer(target.start).assumingMemoryBound(to: CChar.self), UInt32(target.count))
         }
         let shared = loop.readBuffer
         return uv_buf_init(shared.baseAddress?.assumingMemoryBound(to: CChar.self), UInt32(shared.count))
@@ -74,7 +74,7 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
     private func readCompleted(_ count: Int, _ base: UnsafeMutablePointer<CChar>?) {
         switch count {
         case 0: return  // EAGAIN
-        case 1... where lend != nil: receive?(.filled(count))
+        case 1... where provideBuffer != nil: receive?(.filled(count))
         case 1...: receive?(.bytes([UInt8](UnsafeRawBufferPointer(start: base, count: count))))
         case Int(UV_EOF.rawValue):
             stopReading()
@@ -138,6 +138,6 @@ final class ConnectionBox: HandleBox, @unchecked Sendable {
 
     override func closed() {
         receive = nil
-        lend = nil
+        provideBuffer = nil
     }
 }

@@ -48,9 +48,9 @@ package struct TCPConnection: ~Copyable {
     /// Starts reading into memory that `lend` lends for each read, without a copy; `receive` gets `.filled` instead of
     /// `.bytes`.
     package func startReading(
-        into lend: @escaping @Sendable () -> ReadRoom, _ receive: @escaping @Sendable (ReadEvent) -> Void
+        into provideBuffer: @escaping @Sendable () -> ReadBuffer, _ receive: @escaping @Sendable (ReadEvent) -> Void
     ) throws(UVError) {
-        try box.startReading(into: lend, receive)
+        try box.startReading(into: provideBuffer, receive)
     }
 
     /// Stops reading: the kernel's buffers fill and the peer has to wait.

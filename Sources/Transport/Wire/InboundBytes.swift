@@ -16,11 +16,11 @@ struct InboundBytes {
     var isFull: Bool { block.map { end == $0.capacity && start == 0 } ?? false }
 
     /// Memory for the next read; there is some unless `isFull`.
-    mutating func room() -> ReadRoom {
+    mutating func room() -> ReadBuffer {
         guard let block else {
             let fresh = pool.take()
             block = fresh
-            return ReadRoom(fresh, from: 0)
+            return ReadBuffer(fresh, from: 0)
         }
         // Nothing is moved for a little room: the rest of a long record may need all of it, and moving costs a copy.
         if start > 0, block.capacity - end < block.capacity / 4 {
@@ -28,7 +28,7 @@ struct InboundBytes {
             end -= start
             start = 0
         }
-        return ReadRoom(block, from: end)
+        return ReadBuffer(block, from: end)
     }
 
     /// The last `room` was filled with so many bytes.

@@ -14,7 +14,7 @@ extension Link {
         do {
             try connection?.startReading(into: { [weak links] in
                 // A link that is over has no connection that reads; what is lent then is never filled.
-                links?.assumeIsolated { $0.room(of: number) } ?? ReadRoom(ByteBlock(capacity: 1), from: 0)
+                links?.assumeIsolated { $0.room(of: number) } ?? ReadBuffer(ByteBlock(capacity: 1), from: 0)
             }) { [weak links] event in
                 links?.assumeIsolated { $0.table[number]?.read(event, in: $0) }
             }

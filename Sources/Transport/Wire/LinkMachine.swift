@@ -57,7 +57,7 @@ struct LinkMachine {
     var isInboundFull: Bool { inbound.isFull }
 
     /// Memory for the socket's next bytes; not while `isInboundFull`.
-    mutating func room() -> ReadRoom { inbound.room() }
+    mutating func room() -> ReadBuffer { inbound.room() }
 
     /// So many bytes were read into the last `room`.
     mutating func filled(_ count: Int) { inbound.filled(count) }

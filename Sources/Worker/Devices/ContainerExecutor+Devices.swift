@@ -15,23 +15,23 @@ extension ContainerExecutor {
     }
 
     /// What the devices that a step asks for change in its container.
-    func devices(of op: Pb_ExecOp, _ context: OperationContext) throws(OperationError) -> DeviceEdits {
-        guard !op.cdiDevices.isEmpty else { return DeviceEdits() }
+    func devices(of op: Pb_ExecOp, _ context: OperationContext) throws(OperationError) -> CDIContainerEdits {
+        guard !op.cdiDevices.isEmpty else { return CDIContainerEdits() }
         let catalog = configuration.devices.catalog { context.log(2, Array("warning: \($0)\n".utf8)) }
         return try catalog.edits(for: op.cdiDevices, entitlements: context.entitlements)
     }
 }
 
-extension DeviceEdits {
+extension CDIContainerEdits {
     /// A container that has the devices, too; their mounts are made with the others.
-    func applied(to specification: ContainerSpecification) throws(OperationError) -> ContainerSpecification {
-        guard self != DeviceEdits() else { return specification }
+    func applied(to specification: OCIRuntimeSpec) throws(OperationError) -> OCIRuntimeSpec {
+        guard self != CDIContainerEdits() else { return specification }
         var specification = specification
         specification.environment = environment(over: specification.environment)
         for group in groups where !specification.user.supplementaryGroups.contains(group) {
             specification.user.supplementaryGroups.append(group)
         }
-        specification.devices = try machineDevices(uid: specification.user.uid, gid: specification.user.gid)
+        specification.devices = try hostDevices(uid: specification.user.uid, gid: specification.user.gid)
         specification.hooks = hooks
         return specification
     }

@@ -86,21 +86,21 @@ struct FileActions {
         var hasUnpacked = false
         var made: [RootedTree.Location] = []
         for path in paths {
-            let place = try source.resolve(path, followsLast: action.followSymlink)
-            guard place.exists, let status = source.status(place) else { throw OperationError.notFound(path: path) }
+            let location = try source.resolve(path, followsLast: action.followSymlink)
+            guard location.exists, let status = source.status(location) else { throw OperationError.notFound(path: path) }
             // From the root of the source tree, whatever part of it is copied (BuildKit's `COPY --parents`).
             for required in action.requiredPaths where try source.resolve(required).exists == false {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
             if action.attemptUnpackDockerCompatibility, status.isRegularFile,
-                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, place, into: action.dest)
+                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, location, into: action.dest)
             {
                 hasUnpacked = true
                 continue
             }
             let isDirectory = status.isDirectory
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
-            try copier.copy(source, place, to: tree, target, overwritesMetadata: false)
+            try copier.copy(source, location, to: tree, target, overwritesMetadata: false)
         }
         // Again, as copying into them changed it.
         if let time = Self.time(action.timestamp) { try tree.setTimes(of: made, to: time) }
@@ -116,11 +116,11 @@ struct FileActions {
         var path = action.dest.isEmpty ? "/" : action.dest
         let copiesContents = isDirectory && action.dirCopyContents
         let existing = try tree.resolve(path)
-        let isThere = tree.status(existing)?.isDirectory ?? false
+        let isExistingDirectory = tree.status(existing)?.isDirectory ?? false
         if !action.createDestPath, existing.existing < existing.components.count - 1 {
             throw OperationError.notFound(path: action.dest)
         }
-        if !copiesContents, isThere || isInto {
+        if !copiesContents, isExistingDirectory || isInto {
             let base = name.split(separator: "/").last.map(String.init) ?? ""
             path += "/" + base
         }

@@ -6,7 +6,7 @@ internal import Glibc
 /// Never by a hard link: steps see the count of links, and programs such as gzip refuse a file that has two.
 enum FileCopy {
     /// An entry of an open directory.
-    struct Place {
+    struct DirectoryEntry {
         let directory: FileDescriptor
         let name: [CChar]
         /// From the tree's root, without a leading slash.
@@ -19,7 +19,7 @@ enum FileCopy {
         }
 
         /// The entry `name` of `parent`, which is open as `directory`.
-        init(_ name: [UInt8], in directory: FileDescriptor, of parent: Place) {
+        init(_ name: [UInt8], in directory: FileDescriptor, of parent: DirectoryEntry) {
             self.directory = directory
             self.name = name.cString
             path = parent.path.isEmpty ? name : parent.path + [UInt8(ascii: "/")] + name
@@ -36,7 +36,7 @@ enum FileCopy {
 
     /// Makes `target`, which is not there, for its owner only, and returns both files; `status` is the source's.
     static func make(
-        of source: Place, _ status: stat, at target: Place
+        of source: DirectoryEntry, _ status: stat, at target: DirectoryEntry
     ) throws(SystemError) -> (source: FileDescriptor, target: FileDescriptor) {
         let writer = try target.directory.open(
             entry: target.name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: target.shown)

@@ -89,7 +89,7 @@ final class FileOperationRun {
     }
 
     /// Commits what the actions made before one failed, and what that one began: a tree for each, nil where there is none.
-    func leftBehind() -> [LayerChain?] {
+    func commitPartialResults() -> [LayerChain?] {
         if let current { results.append(.work(current)) }
         current = nil
         return op.actions.indices.map { number in
@@ -178,7 +178,7 @@ final class FileOperationRun {
         switch option.user.user {
         case .byID(let id)?: owner = (id, id)
         case .byName(let named)?:
-            if let user = try withTree(named.input, { try Accounts(of: $0).user(named: named.name) }) {
+            if let user = try withTree(named.input, { try UserDatabase(of: $0).user(named: named.name) }) {
                 owner = (user.uid, user.gid)
             }
         case nil: break
@@ -186,7 +186,7 @@ final class FileOperationRun {
         switch option.group.user {
         case .byID(let id)?: owner.gid = id
         case .byName(let named)?:
-            if let group = try withTree(named.input, { try Accounts(of: $0).group(named: named.name) }) {
+            if let group = try withTree(named.input, { try UserDatabase(of: $0).group(named: named.name) }) {
                 owner.gid = group
             }
         case nil: break

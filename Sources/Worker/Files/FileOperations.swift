@@ -27,7 +27,7 @@ package final class FileOperations: Sendable {
                         throw OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)
                     }
                     if let leaveBehind = context.leaveBehind {
-                        leaveBehind(run.leftBehind(), run.position)
+                        leaveBehind(run.commitPartialResults(), run.position)
                     }
                     throw error
                 }

@@ -10,7 +10,7 @@ internal import Synchronization
 ///
 /// Blocks its thread.
 struct TreeCopier {
-    private typealias Place = FileCopy.Place
+    private typealias DirectoryEntry = FileCopy.DirectoryEntry
 
     struct Options {
         /// Owner of what is copied; nil keeps each entry's own.
@@ -30,8 +30,8 @@ struct TreeCopier {
     }
 
     private struct Entry {
-        let source: Place
-        let target: Place
+        let source: DirectoryEntry
+        let target: DirectoryEntry
         let status: stat
     }
 
@@ -39,7 +39,7 @@ struct TreeCopier {
     private struct Listed {
         let entry: Entry
         /// It is new and was only made for what it might lead to.
-        let goesIfEmpty: Bool
+        let isRemovedIfEmpty: Bool
         let takesMetadata: Bool
     }
 
@@ -81,8 +81,8 @@ struct TreeCopier {
         var copier = self
         let from = try RootedTree(source)
         let to = try RootedTree(target)
-        let place = RootedTree.Location(components: [], existing: 0)
-        try copier.copy(from, place, to: to, place, overwritesMetadata: true)
+        let location = RootedTree.Location(components: [], existing: 0)
+        try copier.copy(from, location, to: to, location, overwritesMetadata: true)
     }
 
     /// Copies one entry.
@@ -95,7 +95,7 @@ struct TreeCopier {
         overwritesMetadata: Bool
     ) throws {
         try copyEntry(
-            Place(source, in: from), Place(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
+            DirectoryEntry(source, in: from), DirectoryEntry(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
             isFree: false, depth: 0)
         try finishWaiting()
         lastDirectory = nil
@@ -103,7 +103,7 @@ struct TreeCopier {
 
     /// The target `isFree` in a directory that this copy has made.
     private mutating func copyEntry(
-        _ source: Place, _ target: Place, relative: String, overwritesMetadata: Bool, isFree: Bool, depth: Int
+        _ source: DirectoryEntry, _ target: DirectoryEntry, relative: String, overwritesMetadata: Bool, isFree: Bool, depth: Int
     ) throws {
         guard let status = source.status else { throw OperationError.notFound(path: source.shown) }
         // Deletion marks of a layer are no content.
@@ -160,20 +160,20 @@ struct TreeCopier {
         for name in try DirectoryListing.names(in: inside, shown: source.shown) {
             let text = String(decoding: name, as: UTF8.self)
             try copyEntry(
-                Place(name, in: inside, of: source), Place(name, in: result, of: target),
+                DirectoryEntry(name, in: inside, of: source), DirectoryEntry(name, in: result, of: target),
                 relative: relative.isEmpty ? text : "\(relative)/\(text)", overwritesMetadata: true, isFree: isNew,
                 depth: depth + 1)
         }
         listed.append(
             Listed(
-                entry: entry, goesIfEmpty: isNew && !relative.isEmpty && !isWanted(relative),
+                entry: entry, isRemovedIfEmpty: isNew && !relative.isEmpty && !isWanted(relative),
                 takesMetadata: isNew || overwritesMetadata))
         if listed.count >= Self.waitingDirectoriesMax { try finishWaiting() }
     }
 
     private func finish(_ directory: Listed) throws {
         let target = directory.entry.target
-        if directory.goesIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 { return }
+        if directory.isRemovedIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 { return }
         guard !directory.takesMetadata else { return try copyMetadata(directory.entry) }
         // A directory that was there keeps what it has but takes the time of what was copied into it.
         try RootedTree.setMetadata(
@@ -186,11 +186,11 @@ struct TreeCopier {
 
     /// Makes room for an entry; false when a directory is there that the entry is merged with.
     @discardableResult
-    private func clear(_ target: Place, isDirectory: Bool) throws -> Bool {
+    private func clear(_ target: DirectoryEntry, isDirectory: Bool) throws -> Bool {
         guard let existing = target.status else { return true }
-        let isThere = existing.isDirectory
-        if isDirectory, isThere { return false }
-        if isDirectory != isThere, !options.replacesExisting {
+        let isExistingDirectory = existing.isDirectory
+        if isDirectory, isExistingDirectory { return false }
+        if isDirectory != isExistingDirectory, !options.replacesExisting {
             // A link or file is simply replaced by a file; types that differ in being a directory are not.
             guard !isDirectory else { throw OperationError.invalid("cannot copy to non-directory: \(target.shown)") }
             throw OperationError.invalid("cannot replace to directory \(target.shown) with file")
@@ -200,7 +200,7 @@ struct TreeCopier {
     }
 
     /// Links to the copy of another name of the same file, if that was copied.
-    private mutating func linked(_ status: stat, _ target: Place) throws -> Bool {
+    private mutating func linked(_ status: stat, _ target: DirectoryEntry) throws -> Bool {
         guard status.st_nlink > 1, let first = links[Inode(device: status.st_dev, number: status.st_ino)] else {
             return false
         }
@@ -211,7 +211,7 @@ struct TreeCopier {
         return true
     }
 
-    private func copyLink(_ source: Place, _ target: Place) throws(SystemError) {
+    private func copyLink(_ source: DirectoryEntry, _ target: DirectoryEntry) throws(SystemError) {
         let destination = try source.directory.readLink(source.name, shown: source.shown)
         guard symlinkat(destination.cString, target.directory.number, target.name) == 0 else {
             throw SystemError("symlink", target.shown, code: errno)

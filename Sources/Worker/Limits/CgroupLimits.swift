@@ -15,7 +15,7 @@ struct CgroupLimits: Hashable, Sendable {
     var pids: Int64?
 
     /// Reads what the machine and the cgroups above `parent` allow; `content` returns the text of a file.
-    init(_ limits: StepLimits, parent: ControlGroups, isUnified: Bool, content: (String) -> String?) {
+    init(_ limits: StepLimits, parent: Cgroup, isUnified: Bool, content: (String) -> String?) {
         func number(_ path: String, after label: String = "") -> Int64? {
             let line = content(path)?.split(separator: "\n").first { $0.hasPrefix(label) }
             return line?.dropFirst(label.count).split(separator: " ").first.flatMap { Int64($0) }
@@ -43,12 +43,12 @@ struct CgroupLimits: Hashable, Sendable {
     }
 
     /// The memory cgroup that the text of `/proc/self/cgroup` names.
-    private static func memoryCgroup(in text: String, isUnified: Bool) -> ControlGroups {
+    private static func memoryCgroup(in text: String, isUnified: Bool) -> Cgroup {
         let lines = text.split(separator: "\n").map {
             $0.split(separator: ":", maxSplits: 2, omittingEmptySubsequences: false)
         }
         let line = lines.first { $0.count == 3 && (isUnified ? $0[1].isEmpty : $0[1] == "memory") }
-        return ControlGroups(path: line.map { String($0[2]) } ?? "")
+        return Cgroup(path: line.map { String($0[2]) } ?? "")
     }
 
     private static func reserved(of bytes: Int64) -> Int64 {

@@ -13,7 +13,7 @@ struct DiskUsageMeter: Sendable {
     /// The free space is read often enough to catch a writer of this speed near its limit.
     private static let bytesPerMillisecond: Int64 = 2_000_000
     private static let intervalMilliseconds: ClosedRange<Int64> = 10...250
-    private static let scanPeriod = Duration.seconds(10)
+    private static let scanInterval = Duration.seconds(10)
     /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
     private static let pauseFactor = (minimum: 4, periodic: 50)
     /// A disk with less free space is full.
@@ -25,7 +25,7 @@ struct DiskUsageMeter: Sendable {
     private let root: String
     private let upperDirectories: [String]
     private let cacheDirectories: [String]
-    private let groups: ControlGroups
+    private let cgroup: Cgroup
     private let started: (seconds: Int, nanoseconds: Int)
     private var freeBytes: Int64
     /// The result of the last scan, plus every loss of free space since.
@@ -37,13 +37,13 @@ struct DiskUsageMeter: Sendable {
     /// Starts to measure; `root` is a path on the node's disk.
     init(
         _ limit: StepDiskLimit, root: String, upperDirectories: [String], cacheDirectories: [String],
-        groups: ControlGroups
+        cgroup: Cgroup
     ) {
         self.limit = limit
         self.root = root
         self.upperDirectories = upperDirectories
         self.cacheDirectories = cacheDirectories
-        self.groups = groups
+        self.cgroup = cgroup
         // The clock of file times.
         var now = timespec()
         clock_gettime(CLOCK_REALTIME_COARSE, &now)
@@ -64,7 +64,7 @@ struct DiskUsageMeter: Sendable {
         let pause =
             estimate > limit.bytes
             ? lastScan.duration * Self.pauseFactor.minimum
-            : max(Self.scanPeriod, lastScan.duration * Self.pauseFactor.periodic)
+            : max(Self.scanInterval, lastScan.duration * Self.pauseFactor.periodic)
         guard lastScan.end.duration(to: .now) >= pause else { return nil }
         return scan() > limit.bytes ? limit : nil
     }
@@ -104,7 +104,7 @@ struct DiskUsageMeter: Sendable {
 
     private mutating func scan() -> Int64 {
         let start = SuspendingClock.now
-        let processes = groups.processes
+        let processes = cgroup.processes
         var seen: Set<ino_t> = []
         func count(_ status: stat) -> Int64 {
             status.st_nlink == 1 || seen.insert(status.st_ino).inserted ? Self.bytes(of: status) : 0

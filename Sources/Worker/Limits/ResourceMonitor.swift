@@ -7,8 +7,8 @@ internal import Interfaces
 final class ResourceMonitor {
     /// What is monitored.
     struct Subject: Sendable {
-        var groups: ControlGroups
-        var cgroups: StepCgroups
+        var cgroup: Cgroup
+        var limiter: CgroupLimiter
         /// Whether the runtime creates a cgroup of its own below `groups`.
         var isNested: Bool
         /// The memory limit that the build has asked for.
@@ -22,15 +22,15 @@ final class ResourceMonitor {
 
     /// The exit code of a process that was killed.
     static let killedCode: Int32 = 137
-    private static let memoryPeriod = Duration.milliseconds(MemoryGauge.periodMilliseconds)
+    private static let memoryInterval = Duration.milliseconds(MemoryMonitor.intervalMilliseconds)
 
     /// The limit for which the container must be killed, or has failed.
     private(set) var violation: LimitViolation?
     /// The container's use of memory so far.
-    private(set) var memory = MemoryUse(peakBytes: 0)
+    private(set) var memory = MemoryUsage(peakBytes: 0)
 
     private var subject: Subject
-    private let gauge: MemoryGauge
+    private let memoryMonitor: MemoryMonitor
     /// The time for which the machine is suspended does not count.
     private let start = SuspendingClock.now
     private var memoryDue: SuspendingClock.Instant
@@ -38,11 +38,11 @@ final class ResourceMonitor {
 
     init(_ subject: Subject) {
         self.subject = subject
-        gauge = MemoryGauge(
-            subject.groups, isUnified: ControlGroups.isUnified, isNested: subject.isNested,
+        memoryMonitor = MemoryMonitor(
+            subject.cgroup, isUnified: Cgroup.isUnified, isNested: subject.isNested,
             limitBytes: subject.ownMemoryBytes, content: FileDescriptor.text(at:))
-        memoryDue = start + Self.memoryPeriod
-        diskDue = start + (subject.disk?.interval ?? Self.memoryPeriod)
+        memoryDue = start + Self.memoryInterval
+        diskDue = start + (subject.disk?.interval ?? Self.memoryInterval)
     }
 
     /// The longest time that the caller may wait before it calls `check`.
@@ -55,14 +55,14 @@ final class ResourceMonitor {
         guard violation == nil else { return true }
         let now = SuspendingClock.now
         if now >= memoryDue {
-            memoryDue = now + Self.memoryPeriod
+            memoryDue = now + Self.memoryInterval
             checkMemory(code: 0)
-            subject.cgroups.update(
-                subject.groups, heldBytes: gauge.heldBytes, hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
+            subject.limiter.update(
+                subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes, hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
         }
         if now >= diskDue {
             if violation == nil, let limit = subject.disk?.exceededLimit() { violation = .disk(limit) }
-            diskDue = .now + (subject.disk?.interval ?? Self.memoryPeriod)
+            diskDue = .now + (subject.disk?.interval ?? Self.memoryInterval)
         }
         if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
             violation = .timeout(subject.timeout)
@@ -85,10 +85,10 @@ final class ResourceMonitor {
     }
 
     private func checkMemory(code: Int32) {
-        memory = gauge.finish(code: code)
+        memory = memoryMonitor.finish(code: code)
         // A shell may ignore the death of a child, and the step would then succeed with part of its work missing.
-        if memory.kill == .shortage, subject.endsAtOOMKill {
-            violation = .memory(totalBytes: subject.cgroups.limits.totalMemoryBytes)
+        if memory.kill == .nodeOutOfMemory, subject.endsAtOOMKill {
+            violation = .memory(totalBytes: subject.limiter.limits.totalMemoryBytes)
         } else if memory.kill == .ownLimit, subject.endsAtOOMKill, let bytes = subject.ownMemoryBytes {
             // The limit is not part of the cache key, so builds without it would get that result too.
             violation = .ownMemory(bytes)
@@ -97,7 +97,7 @@ final class ResourceMonitor {
 
     /// The pids limit, if the kernel has refused the container a process.
     private var exhaustedPids: Int64? {
-        let events = FileDescriptor.text(at: subject.groups.file("pids.events", of: "pids"))
-        return events.map { !$0.hasPrefix("max 0\n") } == true ? subject.cgroups.limits.pids : nil
+        let events = FileDescriptor.text(at: subject.cgroup.file("pids.events", of: "pids"))
+        return events.map { !$0.hasPrefix("max 0\n") } == true ? subject.limiter.limits.pids : nil
     }
 }

@@ -14,7 +14,7 @@ struct FirewallProbe {
     private static let port = "9"
     /// Three seconds in all: on a busy machine a new link comes up late, and a lost ARP request is repeated after one second.
     private static let attemptsMax = 30
-    private static let patienceMilliseconds: Int32 = 100
+    private static let attemptTimeoutMilliseconds: Int32 = 100
 
     /// False when nothing arrives.
     func passes() throws -> Bool {
@@ -31,7 +31,7 @@ struct FirewallProbe {
         let sender = try router.run { try NetworkSocket.open(address, Self.port, SOCK_DGRAM, .connect) }
         for _ in 0..<Self.attemptsMax {
             _ = send(sender.number, [0], 1, 0)
-            if receiver.isReadable(withinMilliseconds: Self.patienceMilliseconds) { return true }
+            if receiver.isReadable(withinMilliseconds: Self.attemptTimeoutMilliseconds) { return true }
         }
         return false
     }

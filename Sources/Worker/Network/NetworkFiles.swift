@@ -20,8 +20,8 @@ enum NetworkFiles {
     }
 
     /// The machine's file with the node's `[dns]` settings; a step asks its router where it can't reach a server itself.
-    static func writeResolver(into directory: String, _ connection: StepNetworks.Connection, dns: DNSSettings) throws {
-        let machine = ResolverFile.ofTheMachine.overridden(by: dns)
+    static func writeResolver(into directory: String, _ connection: NetworkPool.Connection, dns: DNSSettings) throws {
+        let machine = ResolvConf.ofHost.overridden(by: dns)
         let text =
             switch connection {
             case .own(_, let router): try machine.replacingLocalServers(router.nameServer)

@@ -7,7 +7,7 @@ internal import ClusterModel
 struct RouterScripts: Sendable {
     /// Of the node's end of the uplink, behind a common beginning; part of the table's name as well.
     let id: String
-    let range: AddressBlock
+    let range: IPv4Subnet
     let mtu: Int
     let hasIPv6: Bool
 
@@ -114,7 +114,7 @@ struct RouterScripts: Sendable {
         """
 
     /// For `nft` in the router: what steps must not reach is this from now on.
-    static func closing(_ pairs: (v4: [PeerAddress], v6: [PeerAddress])) -> [String] {
+    static func blockingRules(_ pairs: (v4: [PeerAddress], v6: [PeerAddress])) -> [String] {
         [("closed4", pairs.v4), ("closed6", pairs.v6)].flatMap { name, pairs in
             let elements = pairs.map { "\($0.host) . \($0.port)" }.joined(separator: ", ")
             return ["flush set inet steps \(name)"]

@@ -14,7 +14,7 @@ package enum StepNetworkMode: String, Sendable, CaseIterable {
 package struct StepNetworkSettings: Sendable {
     package var mode: StepNetworkMode
     /// Where steps have their addresses; nil takes a range that the machine has no other use for.
-    package var range: AddressBlock?
+    package var range: IPv4Subnet?
     /// Changes to the `/etc/resolv.conf` of steps.
     package var dns = DNSSettings()
     /// Hears what an operator should know: why steps have no network, what was changed for it.
@@ -24,7 +24,7 @@ package struct StepNetworkSettings: Sendable {
     package static let rangePrefixLengthMax = 24
 
     package init(
-        mode: StepNetworkMode = .automatic, range: AddressBlock? = nil,
+        mode: StepNetworkMode = .automatic, range: IPv4Subnet? = nil,
         notice: @escaping @Sendable (String) -> Void = { _ in }
     ) {
         self.mode = mode

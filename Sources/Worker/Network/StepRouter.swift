@@ -13,7 +13,7 @@ internal import Tasks
 /// that interface in its `MachineFirewall`; that of a rootless node has none of these, and a `UserUplink` leads out.
 final class StepRouter: Sendable {
     /// Ranges to choose from, as none of the usual networks of clouds, Docker, Kubernetes and Podman is there.
-    static let ranges = (0..<256).compactMap { AddressBlock("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
+    static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
     /// Ranges and names that are tried: others may take one between our look and our deed.
     private static let attemptsMax = 16
 
@@ -21,34 +21,34 @@ final class StepRouter: Sendable {
     private let ip: NetworkTool
     private let nft: NetworkTool
     private let router: NetworkNamespace
-    private let firewall: MachineFirewall
+    private let firewall: HostFirewall
     private let notice: @Sendable (String) -> Void
     /// Nil at a node with root.
-    private let uplink: UserUplink?
-    private let closed: Mutex<(ports: ClosedPorts, localAddresses: Set<String>)>
-    private let relays = Mutex<[String: NameRelay]>([:])
+    private let uplink: RootlessUplink?
+    private let blocked: Mutex<(ports: BlockedPorts, localAddresses: Set<String>)>
+    private let relays = Mutex<[String: DNSForwarder]>([:])
     private let steps = Atomic(0)
 
     /// Connects a new router to the node's network; `directory` takes scripts for a moment.
-    init(_ settings: StepNetworkSettings, closed ports: ClosedPorts, root: String, directory: String) throws {
+    init(_ settings: StepNetworkSettings, blocked ports: BlockedPorts, root: String, directory: String) throws {
         guard let ip = NetworkTool("ip", options: ["-batch", "-"], directory: directory),
             let nft = NetworkTool("nft", options: ["-f", "-"], directory: directory)
-        else { throw OperationError.unsupported(MachineNetwork.obstacle() ?? "ip or nft is missing") }
+        else { throw OperationError.unsupported(HostNetwork.unavailableReason() ?? "ip or nft is missing") }
         self.ip = ip
         self.nft = nft
         let host = try NetworkNamespace.ofThisProcess()
         let (router, scripts) = try Self.connect(settings, root: root, host: host, ip: ip)
         self.router = router
         self.scripts = scripts
-        firewall = MachineFirewall(interface: scripts.interface, nft: nft)
+        firewall = HostFirewall(interface: scripts.interface, nft: nft)
         notice = settings.notice
-        let local = MachineNetwork.addresses()
-        closed = Mutex((ports, local))
-        uplink = UserNamespace.current.map { _ in UserUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
+        let local = HostNetwork.addresses()
+        blocked = Mutex((ports, local))
+        uplink = UserNamespace.current.map { _ in RootlessUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
         if uplink != nil {
             try router.run {
-                _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
-                try nft.run([RouterScripts.routerRules, UserUplink.rules] + Self.closing(ports, local))
+                _ = try HostNetwork.forward(v6: scripts.hasIPv6)
+                try nft.run([RouterScripts.routerRules, RootlessUplink.rules] + Self.blockingRules(ports, local))
             }
             return
         }
@@ -58,14 +58,14 @@ final class StepRouter: Sendable {
             let opening = BlockingThread.begin { [self] in openFirewall() }
             let routing = Result<Void, any Error> {
                 try router.run {
-                    _ = try MachineNetwork.forward(v6: scripts.hasIPv6)
-                    try nft.run([RouterScripts.routerRules] + Self.closing(ports, local))
+                    _ = try HostNetwork.forward(v6: scripts.hasIPv6)
+                    try nft.run([RouterScripts.routerRules] + Self.blockingRules(ports, local))
                 }
             }
             _ = opening.wait()
             _ = try hiding.wait().get()
             try routing.get()
-            let changed = try MachineNetwork.forward(v6: scripts.hasIPv6)
+            let changed = try HostNetwork.forward(v6: scripts.hasIPv6)
             if !changed.isEmpty {
                 settings.notice("steps need IP forwarding: \(changed.joined(separator: " ")) was set")
             }
@@ -78,9 +78,9 @@ final class StepRouter: Sendable {
     private static func connect(
         _ settings: StepNetworkSettings, root: String, host: NetworkNamespace, ip: NetworkTool
     ) throws -> (NetworkNamespace, RouterScripts) {
-        let machine = MachineNetwork.current()
-        let resolvers = ResolverFile.ofTheMachine.overridden(by: settings.dns).nameServers
-        let hasIPv6 = MachineNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
+        let machine = HostNetwork.current()
+        let resolvers = ResolvConf.ofHost.overridden(by: settings.dns).nameServers
+        let hasIPv6 = HostNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
         var failure: any Error = OperationError.unsupported("the machine has routes to all of \(ranges.count) ranges")
         for attempt in 0..<attemptsMax {
             let id = String(Digest.of(Array("\(root)\0\(attempt)".utf8)).hex.prefix(8))
@@ -92,7 +92,7 @@ final class StepRouter: Sendable {
             }
             guard let range = settings.range ?? free.first else { break }
             let isRootless = UserNamespace.current != nil
-            let mtu = isRootless ? UserUplink.mtu : machine.mtu
+            let mtu = isRootless ? RootlessUplink.mtu : machine.mtu
             let scripts = RouterScripts(id: id, range: range, mtu: mtu, hasIPv6: hasIPv6)
             do {
                 let router = try NetworkNamespace.make()
@@ -116,26 +116,26 @@ final class StepRouter: Sendable {
     /// Closes these ports to steps, those that run now too, and opens what was closed before.
     ///
     /// Nothing happens when the ports and this machine's addresses are as they were.
-    func close(_ ports: ClosedPorts) throws {
-        let local = MachineNetwork.addresses()
+    func block(_ ports: BlockedPorts) throws {
+        let local = HostNetwork.addresses()
         // Held to the end, so that the newest word stays.
-        try closed.withLock { closed in
-            if closed.ports == ports, closed.localAddresses == local { return }
-            let lines = Self.closing(ports, local)
+        try blocked.withLock { blocked in
+            if blocked.ports == ports, blocked.localAddresses == local { return }
+            let lines = Self.blockingRules(ports, local)
             try router.run { [nft] in _ = try nft.run(lines) }
-            closed = (ports, local)
+            blocked = (ports, local)
         }
     }
 
     /// For `nft` in the router.
-    private static func closing(_ ports: ClosedPorts, _ localAddresses: Set<String>) -> [String] {
+    private static func blockingRules(_ ports: BlockedPorts, _ localAddresses: Set<String>) -> [String] {
         var ports = ports
         // A rootless node has no rule in the machine's network that drops broadcasts.
         if UserNamespace.current != nil {
             let all = Set(ports.listeners.flatMap(\.ports))
-            ports.listeners.insert(.init(hosts: MachineNetwork.current().broadcastAddresses, ports: all))
+            ports.listeners.insert(.init(hosts: HostNetwork.current().broadcastAddresses, ports: all))
         }
-        return RouterScripts.closing(ports.pairs(localAddresses: localAddresses))
+        return RouterScripts.blockingRules(ports.pairs(localAddresses: localAddresses))
     }
 
     // MARK: Steps
@@ -168,7 +168,7 @@ final class StepRouter: Sendable {
         try relays.withLock { relays in
             if let relay = relays[server] { return relay.address }
             guard relays.count < scripts.nameServers.count else { return nil }
-            let relay = try NameRelay(at: scripts.nameServers[relays.count], in: router, server: server)
+            let relay = try DNSForwarder(at: scripts.nameServers[relays.count], in: router, server: server)
             relays[server] = relay
             return relay.address
         }
@@ -183,7 +183,7 @@ final class StepRouter: Sendable {
     }
 
     /// Why packets of steps go nowhere, with what helps; nil when they pass, or when nobody can say.
-    func blockade() -> String? {
+    func firewallProblem() -> String? {
         guard uplink == nil else { return nil }
         let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
         guard (try? probe.passes()) == false else { return nil }

@@ -25,20 +25,20 @@ extension ContainerExecutor {
     package static var rootlessSummary: String? {
         guard let namespace = UserNamespace.current else { return nil }
         return "this node is rootless, with the ids 0 to \(namespace.idCount - 1) for files and steps"
-            + (DelegatedGroup.steps == nil ? "; it cannot measure or limit steps: \(groupRemedy)" : "")
+            + (DelegatedCgroup.steps == nil ? "; it cannot measure or limit steps: \(cgroupRemedy)" : "")
     }
 
-    private static let groupRemedy =
+    private static let cgroupRemedy =
         "give it a control group of version 2 (`systemd-run --user --scope -p Delegate=yes peerbuild ...`)"
 
     /// Sets the limits of a container at a rootless node.
     ///
     /// - Throws: `OperationError.needsRoot` for a container that this node cannot make as it is specified.
-    func admitWithoutRoot(
-        _ specification: ContainerSpecification, _ runtime: ContainerRuntime, _ groups: ControlGroups
+    func prepareRootless(
+        _ specification: OCIRuntimeSpec, _ runtime: ContainerRuntime, _ cgroup: Cgroup
     ) throws(OperationError) {
         guard let namespace = UserNamespace.current else { return }
-        guard runtime.canLeaveGroups else { throw .needsRoot("a rootless node needs crun: install the package crun") }
+        guard runtime.supportsExternalCgroups else { throw .needsRoot("a rootless node needs crun: install the package crun") }
         guard !specification.isInsecure else {
             throw .needsRoot("a rootless node cannot run a step with security.insecure")
         }
@@ -48,21 +48,21 @@ extension ContainerExecutor {
         }
         let user = specification.user
         if let id = ([user.uid, user.gid] + user.supplementaryGroups).first(where: { Int($0) >= namespace.idCount }) {
-            throw .needsRoot("the step runs with the id \(id), and \(namespace.idLimit)")
+            throw .needsRoot("the step runs with the id \(id), and \(namespace.idLimitMessage)")
         }
-        guard groups.path.hasPrefix(configuration.controlGroupParent + "/") else {
+        guard cgroup.path.hasPrefix(configuration.cgroupParent + "/") else {
             throw .needsRoot(
                 "a rootless node cannot run a step below another control group: build without --cgroup-parent")
         }
         for limit in specification.ulimits { try Self.check(limit) }
         guard let resources = specification.resources else { return }
-        for (file, value) in DelegatedGroup.settings(for: resources) {
-            guard DelegatedGroup.contains(groups),
-                StepCgroup.write([value], to: "\(ControlGroups.root)\(groups.path)/\(file)")
+        for (file, value) in DelegatedCgroup.settings(for: resources) {
+            guard DelegatedCgroup.contains(cgroup),
+                StepCgroup.write([value], to: "\(Cgroup.root)\(cgroup.path)/\(file)")
             else {
                 throw .needsRoot(
                     "a rootless node cannot set the step's \(file) to \(value): build without that limit, or "
-                        + "\(Self.groupRemedy) with the controller \(file.prefix { $0 != "." })")
+                        + "\(Self.cgroupRemedy) with the controller \(file.prefix { $0 != "." })")
             }
         }
     }

@@ -17,24 +17,24 @@ package final class ContainerExecutor: Sendable {
     static let secretBytesMax = 500 << 10
     private static let defaultHostname = "buildkitsandbox"
 
-    let configuration: StepExecutorConfiguration
+    let configuration: ContainerExecutorConfiguration
     let snapshots: SnapshotStore
     let runDirectory: RunDirectory
     let caches: CacheMounts
-    let networks: StepNetworks
-    let cgroups: StepCgroups
+    let networks: NetworkPool
+    let limiter: CgroupLimiter
     private let steps = Atomic(0)
     private let sealed = SealedRuntime()
 
     /// Cleans up what a crash left of earlier steps.
-    package init(configuration: StepExecutorConfiguration, snapshots: SnapshotStore) throws {
+    package init(configuration: ContainerExecutorConfiguration, snapshots: SnapshotStore) throws {
         self.configuration = configuration
         self.snapshots = snapshots
-        HiddenMounts.coverWithoutRoot()
-        cgroups = StepCgroups(configuration)
+        HiddenMounts.coverIfRootless()
+        limiter = CgroupLimiter(configuration)
         caches = try CacheMounts(root: "\(configuration.root)/cache-mounts")
         runDirectory = try RunDirectory(path: "\(configuration.root)/run")
-        networks = try StepNetworks(
+        networks = try NetworkPool(
             configuration.network, root: configuration.root, directory: runDirectory.runtimeState)
     }
 
@@ -59,12 +59,12 @@ package final class ContainerExecutor: Sendable {
     package var networkFailedAt: ContinuousClock.Instant? { networks.failedAt }
 
     /// Keeps steps from these ports, but those with the node's own network.
-    package func close(_ ports: ClosedPorts) async throws {
-        try await BlockingThread.run { [networks] in try networks.close(ports) }
+    package func block(_ ports: BlockedPorts) async throws {
+        try await BlockingThread.run { [networks] in try networks.block(ports) }
     }
 
     /// Looks whether this machine has got addresses at which ports have to be closed to steps.
-    package func refreshClosedPorts() async throws {
+    package func refreshBlockedPorts() async throws {
         guard networks.isActive else { return }
         try await BlockingThread.run { [networks] in try networks.refresh() }
     }
@@ -75,28 +75,28 @@ package final class ContainerExecutor: Sendable {
     package func shutdown() {
         networks.shutdown()
         runDirectory.close()
-        ControlGroups(path: configuration.controlGroupParent).remove()
+        Cgroup(path: configuration.cgroupParent).remove()
     }
 
     /// Whether control groups for steps can be made now.
-    var canMakeGroups: Bool {
+    var canCreateCgroups: Bool {
         // A rootless node does without.
         guard UserNamespace.current == nil else { return true }
-        let groups = ControlGroups(path: configuration.controlGroupParent + "/trial-" + nextID())
-        guard StepCgroup.make(groups, devices: DeviceRule.ofSteps) != nil else { return false }
-        groups.remove()
+        let cgroup = Cgroup(path: configuration.cgroupParent + "/trial-" + nextID())
+        guard StepCgroup.make(cgroup, devices: DeviceRule.ofSteps) != nil else { return false }
+        cgroup.remove()
         return true
     }
 
     /// Runs the step and commits what it wrote: one result for each output index, nil where there is none.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
-        context: OperationContext, share: StepShare = StepShare()
+        context: OperationContext, share: StepResourceOptions = StepResourceOptions()
     ) async throws -> [LayerChain?] {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
-        let request = try await gather(op, resources: resources, inputs: inputs, context: context, share: share)
+        let request = try await resolveRequest(op, resources: resources, inputs: inputs, context: context, share: share)
         defer { releaseCaches(of: request) }
         let cancellation = try CancellationSignal()
         let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
@@ -112,8 +112,8 @@ package final class ContainerExecutor: Sendable {
                     })
             } catch {
                 result = .failure(error)
-                if error is OperationError, let advice = Emulation.advice(for: platform) {
-                    context.log(2, Array(advice.utf8))
+                if error is OperationError, let failureHint = Emulation.failureHint(for: platform) {
+                    context.log(2, Array(failureHint.utf8))
                 }
             }
             accepted.finish()
@@ -145,14 +145,14 @@ package final class ContainerExecutor: Sendable {
         var caches: [Int: CacheMounts.Lease] = [:]
         /// Each once.
         var heldCaches: [HeldCache] = []
-        var devices = DeviceEdits()
+        var devices = CDIContainerEdits()
         var context: OperationContext
-        var share = StepShare()
+        var share = StepResourceOptions()
     }
 
-    func gather(
+    func resolveRequest(
         _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
-        share: StepShare = StepShare()
+        share: StepResourceOptions = StepResourceOptions()
     ) async throws -> Request {
         let op = written.withAbsoluteMounts
         guard let root = op.mounts.first(where: { StepMounts.components($0.dest).isEmpty && $0.mountType == .bind })
@@ -205,11 +205,11 @@ package final class ContainerExecutor: Sendable {
         var kept: [Pb_Mount] = []
         for mount in mounts {
             if mount.mountType == .ssh {
-                let isThere = try await context.session?.hasSSHAgent(mount.sshopt.agentID) ?? false
-                if !isThere, !mount.sshopt.optional {
+                let exists = try await context.session?.hasSSHAgent(mount.sshopt.agentID) ?? false
+                if !exists, !mount.sshopt.optional {
                     throw OperationError.sshAgentNotFound(id: mount.sshopt.agentID)
                 }
-                if !isThere { continue }
+                if !exists { continue }
             }
             kept.append(mount)
         }
@@ -224,40 +224,40 @@ package final class ContainerExecutor: Sendable {
         let runtime = try ContainerRuntime(configured: configuration.runtimePath)
         let id = nextID()
         let meta = request.op.meta
-        let groups = groups(of: id, below: meta.cgroupParent)
-        let bundle = try runDirectory.makeBundle(id, groups: groups)
-        var tidying = StepCleanup(runDirectory: runDirectory, bundle: bundle, groups: groups)
-        defer { tidying.end() }
+        let cgroup = makeCgroupPath(of: id, below: meta.cgroupParent)
+        let bundle = try runDirectory.makeBundle(id, cgroup: cgroup)
+        var cleanup = StepCleanup(runDirectory: runDirectory, bundle: bundle, cgroup: cgroup)
+        defer { cleanup.end() }
         let mounts = StepMounts(snapshots: snapshots, inputs: request.inputs, bundle: bundle)
         defer { mounts.release() }
         // A third of what is to be done before the container runs, and it needs nothing of the rest.
-        let place = BlockingThread.begin { [self] in makePlace(request, runtime, groups) }
-        tidying.place = place
-        tidying.isNested = nest(request, runtime, groups)
-        let network = networks.lend(request.op.network, isPrivileged: request.op.security == .insecure)
-        tidying.network = network
-        let root = try arrange(request, mounts, bundle: bundle)
-        var specification = try specify(request, root, mounts, groups: tidying.isNested ? groups.inner : groups)
+        let placement = BlockingThread.begin { [self] in makeCgroup(request, runtime, cgroup) }
+        cleanup.placement = placement
+        cleanup.isNested = nest(request, runtime, cgroup)
+        let network = networks.acquire(request.op.network, isPrivileged: request.op.security == .insecure)
+        cleanup.network = network
+        let root = try mountAll(request, mounts, bundle: bundle)
+        var specification = try makeSpec(request, root, mounts, cgroup: cleanup.isNested ? cgroup.inner : cgroup)
         let connection = try network.connection()
         specification.network = connection
         let container = try write(
-            specification, bundle: bundle, id: id, runtime: runtime, groups: groups, place: place.wait())
+            specification, bundle: bundle, id: id, runtime: runtime, cgroup: cgroup, placement: placement.wait())
         var log = StepLog(request.context.log)
-        let monitor = ResourceMonitor(limit(request, mounts, &tidying, timeout: configuration.limits.timeout))
+        let monitor = ResourceMonitor(limit(request, mounts, &cleanup, timeout: configuration.limits.timeout))
         let outcome = try container.run(
             log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
         log.finish()
         if case .exited(let code) = outcome { try checkLimits(request, container, monitor, code: code) }
         // While the result is stored.
-        tidying.begin()
+        cleanup.begin()
         switch outcome {
         case .cancelled: throw CancellationError()
         case .needsRoot(let reason): throw OperationError.needsRoot(reason)
         case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
         case .exited(let code):
             guard meta.accepts(exitCode: code) else {
-                if let excuse = networks.excuse(connection) { request.context.log(2, Array(excuse.utf8)) }
-                request.context.leaveBehind?(mounts.leftBehind(by: request.op.mounts), nil)
+                if let failureHint = networks.failureHint(connection) { request.context.log(2, Array(failureHint.utf8)) }
+                request.context.leaveBehind?(mounts.commitPartialResults(by: request.op.mounts), nil)
                 throw failure(meta.args, code)
             }
         }
@@ -266,37 +266,37 @@ package final class ContainerExecutor: Sendable {
 
     /// Writes what the runtime reads of a container, and gives the run that is ready to start.
     func write(
-        _ specification: ContainerSpecification, bundle: String, id: String, runtime: ContainerRuntime,
-        groups: ControlGroups, place: StepCgroup?
+        _ specification: OCIRuntimeSpec, bundle: String, id: String, runtime: ContainerRuntime,
+        cgroup: Cgroup, placement: StepCgroup?
     ) throws -> ContainerRun {
-        try admitWithoutRoot(specification, runtime, groups)
+        try prepareRootless(specification, runtime, cgroup)
         try NetworkFiles.writeResolver(into: bundle, specification.network, dns: configuration.network.dns)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         return ContainerRun(
             runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,
-            bundle: bundle, id: id, groups: groups, place: place,
+            bundle: bundle, id: id, cgroup: cgroup, placement: placement,
             hiddenMounts: try HiddenMounts.paths(
                 keeping: [specification.rootPath] + specification.mounts.map(\.source)),
             sharesPIDNamespace: specification.sharesPIDNamespace)
     }
 
-    func groups(of id: String, below parent: String) -> ControlGroups {
+    func makeCgroupPath(of id: String, below parent: String) -> Cgroup {
         let parts = StepMounts.components(parent).filter { $0 != ".." }
-        return ControlGroups(
-            path: (parts.isEmpty ? configuration.controlGroupParent : "/" + parts.joined(separator: "/")) + "/\(id)")
+        return Cgroup(
+            path: (parts.isEmpty ? configuration.cgroupParent : "/" + parts.joined(separator: "/")) + "/\(id)")
     }
 
     /// The groups of a step without limits and devices; the runtime makes all others.
-    func makePlace(_ request: Request, _ runtime: ContainerRuntime, _ groups: ControlGroups) -> StepCgroup? {
-        guard canPlace(request, runtime) else { return nil }
-        guard UserNamespace.current == nil else { return DelegatedGroup.place(groups) }
-        return StepCgroup.make(groups, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
+    func makeCgroup(_ request: Request, _ runtime: ContainerRuntime, _ cgroup: Cgroup) -> StepCgroup? {
+        guard managesCgroup(request, runtime) else { return nil }
+        guard UserNamespace.current == nil else { return DelegatedCgroup.create(cgroup) }
+        return StepCgroup.make(cgroup, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
     }
 
     func nextID() -> String { "step-\(steps.add(1, ordering: .relaxed).newValue)" }
 
     /// Mounts all that a container sees, and gives its root file system.
-    func arrange(_ request: Request, _ mounts: StepMounts, bundle: String) throws -> RootedTree {
+    func mountAll(_ request: Request, _ mounts: StepMounts, bundle: String) throws -> RootedTree {
         let root = try mounts.mountRoot(request.root)
         try NetworkFiles.write(
             into: bundle, hostname: hostname(request.op.meta), extraHosts: request.op.meta.extraHosts)
@@ -309,27 +309,27 @@ package final class ContainerExecutor: Sendable {
     private func hostname(_ meta: Pb_Meta) -> String { meta.hostname.isEmpty ? Self.defaultHostname : meta.hostname }
 
     /// Says what runs in a container that was arranged; the network is still open.
-    func specify(
-        _ request: Request, _ root: RootedTree, _ mounts: StepMounts, groups: ControlGroups
-    ) throws -> ContainerSpecification {
+    func makeSpec(
+        _ request: Request, _ root: RootedTree, _ mounts: StepMounts, cgroup: Cgroup
+    ) throws -> OCIRuntimeSpec {
         let meta = request.op.meta
-        let (user, directory) = try place(meta, in: root, mounts)
+        let (user, directory) = try resolveUserAndDirectory(meta, in: root, mounts)
         try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
-        let specification = ContainerSpecification(
+        let specification = OCIRuntimeSpec(
             rootPath: root.path, isRootReadOnly: request.root.readonly, arguments: meta.args,
             environment: StepEnvironment.variables(meta, secrets: request.environmentSecrets, user: user),
             directory: directory, user: user, hostname: hostname(meta), mounts: mounts.mounts, ulimits: meta.ulimit,
-            resources: request.resources, controlGroup: groups.path,
+            resources: request.resources, cgroup: cgroup.path,
             isInsecure: request.op.security == .insecure, forbidsNewPrivileges: configuration.forbidsNewPrivileges,
             sharesPIDNamespace: configuration.sharesPIDNamespace)
         return try request.devices.applied(to: specification)
     }
 
     /// Who a process runs as, and where: its directory is made if need be.
-    func place(
+    func resolveUserAndDirectory(
         _ meta: Pb_Meta, in root: RootedTree, _ mounts: StepMounts
     ) throws -> (user: StepUser, directory: String) {
-        let accounts = try Accounts(of: root)
+        let accounts = try UserDatabase(of: root)
         let user: StepUser
         do throws(OperationError) { user = try StepUser.resolve(meta.user, accounts: accounts) } catch {
             throw OperationError.notStarted(arguments: meta.args, reason: error.description)

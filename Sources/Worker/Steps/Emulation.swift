@@ -86,7 +86,7 @@ package enum Emulation {
     }
 
     /// What may help when a step for the platform failed; nil where its programs run.
-    static func advice(for platform: Pb_Platform?) -> String? {
+    static func failureHint(for platform: Pb_Platform?) -> String? {
         guard let architecture = platform?.architecture, !runs(architecture) else { return nil }
         return "the step is for linux/\(architecture), and this machine has no emulator for it: "
             + "register QEMU in binfmt_misc, with flag F\n"

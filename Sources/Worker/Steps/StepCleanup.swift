@@ -6,20 +6,20 @@ internal import Tasks
 struct StepCleanup {
     let runDirectory: RunDirectory
     let bundle: String
-    let groups: ControlGroups
-    var place: BlockingThread.Pending<StepCgroup?>?
-    var network: StepNetworks.Loan?
+    let cgroup: Cgroup
+    var placement: BlockingThread.Pending<StepCgroup?>?
+    var network: NetworkPool.Lease?
     /// Whether `groups` were made around those of the runtime.
     var isNested = false
     /// Set once the step counts against the node's limits.
-    var cgroups: StepCgroups?
+    var limiter: CgroupLimiter?
     var isDone: BlockingThread.Pending<Void>?
 
     mutating func begin() {
-        let (runDirectory, bundle, groups, place, network) = (runDirectory, bundle, groups, place, network)
-        cgroups?.remove(groups)
+        let (runDirectory, bundle, cgroup, placement, network) = (runDirectory, bundle, cgroup, placement, network)
+        limiter?.remove(cgroup)
         isDone = BlockingThread.begin { [isNested] in
-            if place?.wait() != nil || isNested { groups.leave() }
+            if placement?.wait() != nil || isNested { cgroup.removeOrKill() }
             runDirectory.removeBundle(bundle)
             network?.end()
         }

@@ -7,7 +7,7 @@ struct StepUser: Hashable, Sendable {
     var home = "/"
 
     /// Resolves `uid`, `name`, `uid:gid` or `name:group`; empty is root.
-    static func resolve(_ text: String, accounts: Accounts) throws(OperationError) -> StepUser {
+    static func resolve(_ text: String, accounts: UserDatabase) throws(OperationError) -> StepUser {
         let parts = text.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
         let name = parts.first.flatMap { $0.isEmpty ? nil : $0 } ?? "0"
         let entry = accounts.user(named: name) ?? UInt32(name).flatMap { accounts.user(id: $0) }

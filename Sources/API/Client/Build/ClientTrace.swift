@@ -33,7 +33,7 @@ package struct ClientTrace: Sendable {
         let method = MethodDescriptor(fullyQualifiedService: SpanQueue.grpcService, method: SpanQueue.grpcMethod)
         for request in queue.takeRequests() {
             // A node without a collector refuses it.
-            try? await withTimeLimit(Self.forwardLimit) { try await connection.client.send(request, to: method) }
+            try? await withTimeout(Self.forwardLimit) { try await connection.client.send(request, to: method) }
         }
     }
 }

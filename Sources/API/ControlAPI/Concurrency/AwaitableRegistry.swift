@@ -41,7 +41,7 @@ final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
         }
         if let present { return present }
         defer { stopWaiting(for: name, promise) }
-        return try await withTimeLimit(patience) { try await promise.value }
+        return try await withTimeout(patience) { try await promise.value }
     }
 
     private func stopWaiting(for name: String, _ promise: Promise<Value>) {

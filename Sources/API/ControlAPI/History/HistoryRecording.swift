@@ -146,7 +146,7 @@ final class HistoryRecording: Sendable {
         let before = draft
         do {
             let late = BuildError("nothing came within \(Self.partLimit)")
-            draft = try await withTimeLimit(Self.partLimit, orThrow: late) {
+            draft = try await withTimeout(Self.partLimit, orThrow: late) {
                 var draft = before
                 try await add(&draft)
                 return draft

@@ -13,7 +13,7 @@ extension TunneledSession {
         _ method: MethodDescriptor, _ request: Request, for what: String
     ) async throws -> Response {
         guard
-            let answer: Response = try await withTimeLimit(
+            let answer: Response = try await withTimeout(
                 Self.answerPatience, { try await self.call(method, request) })
         else { throw SessionError.late(what, seconds: Self.answerPatience.components.seconds) }
         return answer

@@ -32,7 +32,7 @@ enum StatusStream {
                 for event in events { open.note(event) }
                 try await send(events)
                 // The end of the build does not wait for a batch to fill.
-                _ = try await withTimeLimit(batching) { try await queue.waitForEnd() }
+                _ = try await withTimeout(batching) { try await queue.waitForEnd() }
             }
             // Clients show a vertex without an end as running for ever.
             let ends = open.cancelled(at: Int64(Date().timeIntervalSince1970 * 1e9))

@@ -9,11 +9,11 @@ package import Telemetry
 /// The places where a server's builds show beside its log.
 package struct APITelemetry: Sendable {
     let node: String
-    let meters: Meters
+    let meters: MetricCounters
     let spans: SpanQueue?
 
     /// `node` is the node's name; `spans` is nil without a collector.
-    package init(node: String = "", meters: Meters = Meters(), spans: SpanQueue? = nil) {
+    package init(node: String = "", meters: MetricCounters = MetricCounters(), spans: SpanQueue? = nil) {
         self.node = node
         self.meters = meters
         self.spans = spans
@@ -90,7 +90,7 @@ struct BuildWatch: Sendable {
     }
 
     private func count(_ failure: RPCError?, _ steps: StepCounts?, _ duration: Duration) {
-        telemetry.meters.note { meters in
+        telemetry.meters.update { meters in
             if let code = failure?.code.rawValue {
                 meters.failed.add(duration)
                 meters.failures[Self.codes.indices.contains(code) ? Self.codes[code] : "Unknown", default: 0] += 1

@@ -27,7 +27,7 @@ extension Socket {
     private static func inTime(
         _ limit: Duration, _ connect: @escaping @Sendable () async throws -> Socket
     ) async throws -> Socket {
-        guard let socket = try await withTimeLimit(limit, connect) else {
+        guard let socket = try await withTimeout(limit, connect) else {
             throw SocketError("connect", number: ETIMEDOUT)
         }
         return socket

@@ -154,7 +154,7 @@ package final class HTTP2ServerTransport: ServerTransport {
 
     private func shakeHands(_ channel: TLSChannel<Socket>, with client: String) async -> Bool {
         do {
-            try await withTimeLimit(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
+            try await withTimeout(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
                 try await channel.shakeHands()
             }
             return true

@@ -201,7 +201,7 @@ package actor KeyShell {
         let links = links
         do {
             let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
-            let answer = try await withTimeLimit(Self.exchangeLimit, orThrow: timedOut) {
+            let answer = try await withTimeout(Self.exchangeLimit, orThrow: timedOut) {
                 try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
                     .exchange(exchange.message)
             }

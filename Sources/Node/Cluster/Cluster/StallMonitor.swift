@@ -165,7 +165,7 @@ package actor StallMonitor {
     ///
     /// Peers send echoes only after a stall, so a failed one may be this node's fault.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async {
-        let passed = try? await withTimeLimit(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
+        let passed = try? await withTimeout(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
         guard passed != true else { return await stream.finish() }
         stream.reset()
         if cluster.isLive(peer) { await checkOwnSide(after: peer) }

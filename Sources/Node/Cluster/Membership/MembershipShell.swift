@@ -282,7 +282,7 @@ package actor MembershipShell {
             // A seed may be a load balancer, which leads each new connection to another node.
             if peer == nil { await links.redialNext(address) }
             let stream = try await links.open(PeerService.gossip.name, to: address, expecting: peer)
-            let answer = try await withTimeLimit(Self.exchangeLimit) { try await stream.exchange(message) }
+            let answer = try await withTimeout(Self.exchangeLimit) { try await stream.exchange(message) }
             handle(answer.map { .exchangeAnswered(id, $0) } ?? .exchangeFailed(id))
         } catch {
             logger.debug("an exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])

@@ -72,7 +72,7 @@ package actor GarbageCollector {
     private let path: String
     private let jobs: TaskRegistry
     private let logger: Logger
-    private let meters: Meters
+    private let meters: MetricCounters
     /// The file system's bytes; nil when it cannot be asked.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
     private(set) var account: Account?
@@ -87,7 +87,7 @@ package actor GarbageCollector {
 
     /// Does nothing before `start`; `path` is what messages call the disk that `disk` measures.
     package init(
-        _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger, meters: Meters = Meters(),
+        _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger, meters: MetricCounters = MetricCounters(),
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
     ) {
         self.limits = limits
@@ -129,7 +129,7 @@ package actor GarbageCollector {
     package func makeRoom(for bytes: Int64 = 0) async {
         gauge.noteWork()
         guard lacksRoom(for: bytes) else { return }
-        _ = try? await withTimeLimit(Self.patience) {
+        _ = try? await withTimeout(Self.patience) {
             await self.collect(for: Wish(bytes: bytes))
             // It may have been under way already, for less.
             if await self.lacksRoom(for: bytes) { await self.collect(for: Wish(bytes: bytes)) }
@@ -155,7 +155,7 @@ package actor GarbageCollector {
         guard before.free < gauge.total(whenFree: before.free) ?? .max else { return false }
         let most = min(before.total, isForStep ? stepLimit?.bytes ?? .max : .max)
         let bytes = isLast ? most : min(most, Self.growth * max(before.free, Self.gainMin))
-        _ = try? await withTimeLimit(Self.urgentPatience) {
+        _ = try? await withTimeout(Self.urgentPatience) {
             // One that is under way has begun for less.
             await self.collectionEnd()
             await self.collect(for: Wish(bytes: bytes, isUrgent: true))
@@ -199,7 +199,7 @@ package actor GarbageCollector {
             }
         }
         gauge.collected(since: began, at: Self.now, hasRoom: hasRoom)
-        meters.note { $0.collections.add(.nanoseconds(Self.now - began)) }
+        meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
         // Who asked for room meanwhile looks again whether it is there.
         wanted = Wish()
         collection.take()?.fulfil(())
@@ -228,7 +228,7 @@ package actor GarbageCollector {
             if hasRoom || !canMake || plan.removals.isEmpty { break }
         }
         if things > 0 {
-            meters.note { $0.collectedBytes += UInt64(clamping: freed) }
+            meters.update { $0.gcFreedBytes += UInt64(clamping: freed) }
             logger.notice("unused cache was removed", metadata: ["things": "\(things)", "bytesFreed": "\(freed)"])
         }
         if !hasRoom { warn() }

@@ -219,7 +219,7 @@ extension ImageShare {
     }
 
     func next(on stream: any PeerStream, within limit: Duration) async throws -> ShareMessage {
-        let bytes = try await withTimeLimit(limit, orThrow: ShareError.stalled) { try await stream.receive() }
+        let bytes = try await withTimeout(limit, orThrow: ShareError.stalled) { try await stream.receive() }
         guard let bytes else { throw ShareError.ended }
         return try ShareMessage(decoding: bytes)
     }

@@ -63,7 +63,7 @@ extension ImageShare {
     /// Whether a flight can be followed within the limit.
     private func becomesFollowable(_ flight: InFlightBlob) async -> Bool {
         do {
-            try await withTimeLimit(Self.followLimit, orThrow: ShareError.stalled) {
+            try await withTimeout(Self.followLimit, orThrow: ShareError.stalled) {
                 try await flight.waitUntilFollowable()
             }
             return true

@@ -102,7 +102,7 @@ package actor Invalidations {
     /// Waits until every live peer has acknowledged all that was published, or has timed out: 10 s at most.
     package func flush() async {
         guard let done = queued?.done ?? sending else { return }
-        _ = try? await withTimeLimit(PeerCalls.defaultTimeout * 2) { try await done.value }
+        _ = try? await withTimeout(PeerCalls.defaultTimeout * 2) { try await done.value }
     }
 
     private func broadcast() async {

@@ -25,7 +25,7 @@ package final class RecordIndex: Sendable {
     private let dialer: any PeerDialer
     private let counters: RuntimeCounters
     /// The node's.
-    package var meters: Meters { counters.meters }
+    package var meters: MetricCounters { counters.meters }
     private let logger: Logger
     private let leases = Mutex(LeaseTable())
     private let uses = Mutex(UseLog())
@@ -182,10 +182,10 @@ package final class RecordIndex: Sendable {
             guard answer != .denied, answer != .silent || refresher.contains(peer),
                 let record = await confirm(key, at: peer), await accepts(record)
             else { continue }
-            meters.note { $0.foundAtPeer += 1 }
+            meters.update { $0.peerCacheHits += 1 }
             return record
         }
-        meters.note { $0.missed += 1 }
+        meters.update { $0.cacheMisses += 1 }
         return nil
     }
 
@@ -195,7 +195,7 @@ package final class RecordIndex: Sendable {
     private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
         if let record = localOrKeyOnly(key), await accepts(record) {
             noteUse(of: key)
-            meters.note { $0.foundHere += 1 }
+            meters.update { $0.localCacheHits += 1 }
             return record
         }
         var search = RecordSearch()
@@ -208,7 +208,7 @@ package final class RecordIndex: Sendable {
                 if let found = record, await !accepts(found) { record = nil }
                 effect = search.handle(.confirmed(record))
             case .found(let record):
-                meters.note { $0.foundAtPeer += 1 }
+                meters.update { $0.peerCacheHits += 1 }
                 return record
             case .missed: return nil
             }

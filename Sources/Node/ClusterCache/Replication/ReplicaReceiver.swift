@@ -43,7 +43,7 @@ package struct ReplicaReceiver: Sendable {
             answer.draining = cluster.isDraining
             try await stream.send(answer)
             let late = PeerCallError.malformed("no result within \(Self.offerLimit)")
-            let next = try await withTimeLimit(Self.offerLimit, orThrow: late) { try await stream.receive() }
+            let next = try await withTimeout(Self.offerLimit, orThrow: late) { try await stream.receive() }
             guard let next, !answer.draining else { return await stream.finish() }
             answer = try await take(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: giver)
         }

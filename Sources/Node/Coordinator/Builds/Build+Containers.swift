@@ -19,7 +19,7 @@ extension Build {
         }
     }
 
-    private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> StepContainer {
+    private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {

@@ -305,7 +305,7 @@ final class Build: BuildHandle {
     /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
     private func recordProvenance(of result: BuildResult, at node: Coordinator) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
-            let write = try? await withTimeLimit(
+            let write = try? await withTimeout(
                 Self.recordPatience, orThrow: CancellationError(),
                 { try await ProvenanceWriter(build: self, node: node).recorded(of: result) })
         else { return }

@@ -136,9 +136,9 @@ package final class BuildController: BuildBackend {
         guard !build.request.isInternal else { return }
         let report = report(of: build)
         let cached = build.progress.view(reference: report.reference, coordinator: name).cached
-        coordinator.solver.records.meters.note { meters in
-            meters.savedByCache += UInt64(cached)
-            meters.savedBySharing += UInt64(report.vertices.count { $0.outcome == .merged })
+        coordinator.solver.records.meters.update { meters in
+            meters.stepsSavedByCache += UInt64(cached)
+            meters.stepsSavedByDeduplication += UInt64(report.vertices.count { $0.outcome == .merged })
         }
         state.withLock { state in
             state.reports.append(report)

@@ -70,7 +70,7 @@ package final class ContextCopies: Sendable {
     func give(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
         guard layer.bytes <= Self.copiedBytesMax else { return }
         jobs.start(for: .current) { [self] in
-            let hasLeft: Bool? = try? await withTimeLimit(Self.givingDelay) {
+            let hasLeft: Bool? = try? await withTimeout(Self.givingDelay) {
                 await session.waitUntilClosed()
                 return true
             }
@@ -107,7 +107,7 @@ package final class ContextCopies: Sendable {
         let reason = "fetching the client's files from \(dialer.name(of: holder)), where an earlier build left them"
         do {
             try await WaitNotice.during(reason, progress) { _ in
-                try await withTimeLimit(Self.bringingLimit, orThrow: late) { [fetcher] in
+                try await withTimeout(Self.bringingLimit, orThrow: late) { [fetcher] in
                     _ = try await fetcher.hold(reading, in: held)
                 }
             }

@@ -8,7 +8,7 @@ internal import Transfer
 /// A client does not resend a file whose metadata is unchanged. Without the digests in that layer's manifest, a damaged
 /// file would be hashed again and taken for the client's.
 struct KeptContext {
-    private static let attribute = UserNamespace.notePrefix + "layer"
+    private static let attribute = UserNamespace.attributePrefix + "layer"
 
     let path: String
 

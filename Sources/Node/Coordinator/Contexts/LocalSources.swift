@@ -79,7 +79,7 @@ package actor LocalSources {
         await enter(name)
         let directory = root + "/" + name
         defer {
-            KeptDirectory(path: directory).noteUse(
+            PersistentDirectory(path: directory).recordUse(
                 "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
             leave(name)
         }
@@ -91,7 +91,7 @@ package actor LocalSources {
             if let seed = lastIdle(of: source) {
                 baseline = KeptContext(path: root + "/" + seed).baseline
                 TreeLinks.make(of: root + "/" + seed, in: directory)
-                DiskShare.forget(root + "/" + seed)
+                TreeDiskUsage.invalidate(root + "/" + seed)
             } else {
                 baseline = await copies?.bring(copyName, into: directory, waits)
             }
@@ -180,7 +180,7 @@ package actor LocalSources {
         var stays = false
         defer {
             if stays {
-                KeptDirectory(path: directory).noteUse(
+                PersistentDirectory(path: directory).recordUse(
                     "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
                 leave(name)
             } else {
@@ -244,11 +244,11 @@ package actor LocalSources {
     // MARK: Usage
 
     /// A tree that is kept, whether a sync changes it now, and the layer that shares its files.
-    package typealias Usage = (name: String, directory: KeptDirectory, isInUse: Bool, layer: Digest?)
+    package typealias Usage = (name: String, directory: PersistentDirectory, isInUse: Bool, layer: Digest?)
 
     package func usage() -> [Usage] {
         kept.sorted { $0.key < $1.key }.map { name, tree in
-            (name, KeptDirectory(path: root + "/" + name), tree.isBusy, KeptContext(path: root + "/" + name).baseline)
+            (name, PersistentDirectory(path: root + "/" + name), tree.isBusy, KeptContext(path: root + "/" + name).baseline)
         }
     }
 

@@ -67,6 +67,6 @@ extension SolverShell {
             }
             done.fulfil(())
         }
-        _ = try? await withTimeLimit(Self.releaseTimeout) { try await done.value }
+        _ = try? await withTimeout(Self.releaseTimeout) { try await done.value }
     }
 }

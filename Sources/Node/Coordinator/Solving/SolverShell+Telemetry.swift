@@ -14,6 +14,6 @@ extension SolverShell {
     /// A vertex has run once for all builds that have it.
     func countSharing(of id: VertexID) {
         let others = UInt64(clamping: owners(of: id).count - 1)
-        records.meters.note { $0.savedBySharing += others }
+        records.meters.update { $0.stepsSavedByDeduplication += others }
     }
 }

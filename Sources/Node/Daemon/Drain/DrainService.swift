@@ -53,7 +53,7 @@ struct DrainService: Sendable {
     ) async throws -> Value {
         do {
             let silence = PeerCallError.timedOut(.drain, member.id)
-            return try await withTimeLimit(silenceLimit, orThrow: silence, body)
+            return try await withTimeout(silenceLimit, orThrow: silence, body)
         } catch {
             try Task.checkCancellation()
             throw DrainError.unanswered(member.name, cause: "\(error)")

@@ -14,7 +14,7 @@ struct LoadReport: Encodable {
     }
 
     /// The totals with all platforms, or the numbers of one `platform`: zeros if it has neither nodes nor steps.
-    static func response(_ load: ClusterLoad, platform: String?) -> ServedResponse {
+    static func response(_ load: ClusterLoad, platform: String?) -> HTTPServerResponse {
         if let platform, platform.split(separator: "/").count != 2 {
             return .text("the platform must be OS/ARCHITECTURE, such as linux/arm64", status: 400)
         }
@@ -23,7 +23,7 @@ struct LoadReport: Encodable {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         do {
-            return ServedResponse(type: "application/json", body: .bytes(Array(try encoder.encode(report))))
+            return HTTPServerResponse(type: "application/json", body: .bytes(Array(try encoder.encode(report))))
         } catch {
             return .text("cannot encode the load: \(error)", status: 500)
         }

@@ -16,7 +16,7 @@ struct NodeMetrics: Sendable {
         store = StoreSizes(node)
     }
 
-    func response() async -> ServedResponse {
+    func response() async -> HTTPServerResponse {
         var text = MetricsText()
         let sizes = await store.current()
         let (meters, counters) = (node.meters.current, await node.counters())
@@ -33,11 +33,11 @@ struct NodeMetrics: Sendable {
         text.add(
             "peerbuild_trace_dropped_bytes_total", "Bytes of spans that no collector got.",
             node.spans?.droppedBytes ?? 0)
-        return ServedResponse(type: MetricsText.contentType, body: .bytes(Array(text.text.utf8)))
+        return HTTPServerResponse(type: MetricsText.contentType, body: .bytes(Array(text.text.utf8)))
     }
 
     /// With buildkitd's names and labels, so that its dashboards and alerts go on working.
-    private static func addBuildKits(_ meters: Meters.Readings, to text: inout MetricsText) {
+    private static func addBuildKits(_ meters: MetricCounters.Readings, to text: inout MetricsText) {
         let builds = "buildkit_builds_total"
         text.family(builds, "counter", "Builds that this node led to their end.")
         text.sample(builds, ["status": "success"], "\(meters.succeeded.count)")
@@ -50,7 +50,7 @@ struct NodeMetrics: Sendable {
             [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
     }
 
-    private func addLoad(_ members: [MemberView], builds: Int, _ meters: Meters.Readings, to text: inout MetricsText) {
+    private func addLoad(_ members: [MemberView], builds: Int, _ meters: MetricCounters.Readings, to text: inout MetricsText) {
         var states: [String: UInt64] = ["alive": 0, "suspect": 0, "dead": 0, "left": 0]
         for member in members { states[member.state, default: 0] += 1 }
         text.add(
@@ -83,14 +83,14 @@ struct NodeMetrics: Sendable {
             load.platforms.mapValues { UInt64($0.slots) })
     }
 
-    private static func addSavings(_ meters: Meters.Readings, _ counters: NodeCounters, to text: inout MetricsText) {
+    private static func addSavings(_ meters: MetricCounters.Readings, _ counters: NodeCounters, to text: inout MetricsText) {
         text.add("peerbuild_executions_total", "Steps that this node ran to a result.", counters.verticesExecuted)
         text.add(
             "peerbuild_executions_saved_total", "Steps of this node's builds that needed no run of their own.",
-            by: "reason", ["cached": meters.savedByCache, "shared": meters.savedBySharing])
+            by: "reason", ["cached": meters.stepsSavedByCache, "shared": meters.stepsSavedByDeduplication])
         text.add(
             "peerbuild_cache_answers_total", "Look-ups of cache keys by the place of the result.", by: "answer",
-            ["local": meters.foundHere, "peer": meters.foundAtPeer, "miss": meters.missed])
+            ["local": meters.localCacheHits, "peer": meters.peerCacheHits, "miss": meters.cacheMisses])
         text.add(
             "peerbuild_transfer_bytes_total", "Bytes of layers and blobs that moved.", by: "direction",
             [
@@ -105,15 +105,15 @@ struct NodeMetrics: Sendable {
             ])
     }
 
-    private func addDisk(_ sizes: [String: UInt64], _ meters: Meters.Readings, to text: inout MetricsText) {
+    private func addDisk(_ sizes: [String: UInt64], _ meters: MetricCounters.Readings, to text: inout MetricsText) {
         text.add("peerbuild_store_bytes", "Bytes that this node keeps between builds.", by: "kind", sizes)
         if let disk = node.diskSizes {
             text.add("peerbuild_store_limit_bytes", "Size of the store above which it is collected.", disk.limit)
             text.add("peerbuild_disk_free_bytes", "Free bytes of the file system of the root directory.", disk.free)
             text.add("peerbuild_disk_size_bytes", "Size of the file system of the root directory.", disk.total)
         }
-        text.add("peerbuild_collection_seconds", "Time that collections of the disk took.", [([:], meters.collections)])
-        text.add("peerbuild_collection_freed_bytes_total", "Bytes that collections freed.", meters.collectedBytes)
+        text.add("peerbuild_collection_seconds", "Time that collections of the disk took.", [([:], meters.gcDurations)])
+        text.add("peerbuild_collection_freed_bytes_total", "Bytes that collections freed.", meters.gcFreedBytes)
         let integrity = node.integrityCounts
         text.add(
             "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind", integrity.found)

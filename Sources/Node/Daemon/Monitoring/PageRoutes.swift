@@ -23,7 +23,7 @@ struct PageRoutes: Sendable {
     let records: any RecordedBuilds
 
     /// Nil for a path that is not the page's.
-    func answer(_ request: ServedRequest) async -> ServedResponse? {
+    func answer(_ request: HTTPServerRequest) async -> HTTPServerResponse? {
         guard request.path.hasPrefix("/live/") else { return Self.file(at: request.path) }
         // Other sites could not read the answers, but could take up all streams.
         guard request.headers["sec-fetch-site"] != "cross-site" else {
@@ -42,17 +42,17 @@ struct PageRoutes: Sendable {
         }
     }
 
-    private static func lines(_ body: ServedResponse.Body) -> ServedResponse {
-        ServedResponse(type: "text/plain; charset=utf-8", headers: headers, body: body)
+    private static func lines(_ body: HTTPServerResponse.Body) -> HTTPServerResponse {
+        HTTPServerResponse(type: "text/plain; charset=utf-8", headers: headers, body: body)
     }
 
-    private static func file(at path: String) -> ServedResponse? {
+    private static func file(at path: String) -> HTTPServerResponse? {
         let name = path == "/" ? "index.html" : String(path.dropFirst())
         var count = 0
         guard let type = name.split(separator: ".").last.flatMap({ types[String($0)] }),
             let bytes = peerbuild_page_file(name, &count)
         else { return nil }
-        return ServedResponse(
+        return HTTPServerResponse(
             type: type + "; charset=utf-8", headers: headers,
             body: .bytes(Array(UnsafeBufferPointer(start: bytes, count: count))))
     }

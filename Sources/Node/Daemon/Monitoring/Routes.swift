@@ -23,7 +23,7 @@ package struct Routes: Sendable {
     }
 
     /// The response to a request that the server has let in.
-    package func answer(_ request: ServedRequest) async -> ServedResponse {
+    package func answer(_ request: HTTPServerRequest) async -> HTTPServerResponse {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz" where node.door.refusal != nil: return .text("draining", status: 503)

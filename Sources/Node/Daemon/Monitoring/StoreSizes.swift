@@ -26,7 +26,7 @@ actor StoreSizes {
             // It outlives a scrape that gives up, so that the next one has its result.
             Task { await count() }
         }
-        if let counting { try? await withTimeLimit(Self.patience) { try await counting.value } }
+        if let counting { try? await withTimeout(Self.patience) { try await counting.value } }
         return sizes
     }
 

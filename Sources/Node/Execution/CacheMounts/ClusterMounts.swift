@@ -17,7 +17,7 @@ package import Worker
 ///
 /// Steps use plain directories. After a step its directory is saved as a snapshot; before a step, the snapshots of all
 /// other replicas with writes that the directory lacks are merged into it.
-package final class ClusterMounts: CacheMountKeeper {
+package final class ClusterMounts: CacheMountSynchronizer {
     /// After a directory has turned out to be too large for a snapshot, so much time passes before it is read again.
     static let retryDelay = Duration.seconds(300)
     /// Files whose digests stay in memory, of all mounts together; beyond it the other mounts are read anew.
@@ -43,7 +43,7 @@ package final class ClusterMounts: CacheMountKeeper {
     private let state: Mutex<State>
 
     init(
-        _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
+        _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
         slots: Slots, claims: Claims, jobs: TaskRegistry, logger: Logger
     ) {
         self.settings = settings
@@ -202,10 +202,10 @@ package final class ClusterMounts: CacheMountKeeper {
     }
 
     /// Removes layers that were snapshots.
-    package func tidy() { layers.tidy() }
+    package func removeOrphanedSnapshots() { layers.tidy() }
 
     func tidyAside() async {
-        if layers.hasLoose { try? await BlockingThread.run { self.tidy() } }
+        if layers.hasLoose { try? await BlockingThread.run { self.removeOrphanedSnapshots() } }
     }
 
     // MARK: Snapshots

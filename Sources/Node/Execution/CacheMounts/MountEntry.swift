@@ -37,7 +37,7 @@ struct MountEntry {
             try await mount.inTurn {
                 isOver()
                 try await update.restoreIfNeeded()
-                if !mount.directory.isThere {
+                if !mount.directory.exists {
                     try await create()
                     if isExchanged, use.hasInitialContent { _ = try? await mounts.saveInTurn(mount, isInitial: true) }
                 }
@@ -169,14 +169,14 @@ struct MountUpdate {
 
     /// Restores the directory from its snapshot if it needs that; the caller has the mount's turn.
     func restoreIfNeeded() async throws {
-        guard mount.facts.needsRestore || !mount.directory.isThere else { return }
+        guard mount.facts.needsRestore || !mount.directory.exists else { return }
         do { try await copies.restore(mount) } catch {
             try Task.checkCancellation()
             await mounts.verifySnapshot(of: mount)
             if mount.facts.snapshot != nil { throw error }
         }
         // Nothing is left of what steps may have written to a directory that is gone.
-        if !mount.directory.isThere { mount.change { $0.saved = $0.ended } }
+        if !mount.directory.exists { mount.change { $0.saved = $0.ended } }
     }
 
     /// False if the holder has nothing more.
@@ -208,7 +208,7 @@ struct MountUpdate {
             guard !mount.facts.vector.covers(snapshot.vector) else { return }
             try await restoreIfNeeded()
             let facts = mount.facts
-            let isSaved = facts.snapshot == nil ? !mount.directory.isThere : !facts.hasUnsavedWrites && facts.users == 0
+            let isSaved = facts.snapshot == nil ? !mount.directory.exists : !facts.hasUnsavedWrites && facts.users == 0
             let inodes = isSaved ? [] : try await mounts.saveInTurn(mount)
             try await copies.merge(
                 snapshot.layer, from: [holder], into: mount, guarded: ContinuousClock.now < lockDeadline ? inodes : [])

@@ -39,12 +39,12 @@ final class MountSpares: Sendable {
         var isWorking = false
     }
 
-    private let shelf: CacheMountShelf
+    private let shelf: CacheMountStore
     private let isIdle: @Sendable () -> Bool
     private let state = Mutex(State())
 
     /// `isIdle` tells whether no step runs on this node.
-    init(shelf: CacheMountShelf, isIdle: @escaping @Sendable () -> Bool) {
+    init(shelf: CacheMountStore, isIdle: @escaping @Sendable () -> Bool) {
         self.shelf = shelf
         self.isIdle = isIdle
     }
@@ -123,12 +123,12 @@ final class MountSpares: Sendable {
         guard mounts.adopt(status.generation, of: key).id == status.generation.id,
             !mounts.status(of: key).vector.covers(status.vector)
         else { return }
-        let (directory, giveBack) = try await shelf.borrow(key, mounts.dueReset(of: key))
+        let (directory, giveBack) = try await shelf.lease(key, mounts.dueReset(of: key))
         defer { giveBack() }
         var update = MountUpdate(mounts.mount(of: directory, id: offer.id), of: mounts)
         update.copies.fetcher = mounts.copies.fetcher.forCopies
         try await update.pull(status.vector, from: offer.holder)
-        KeptDirectory(path: directory.path).noteUse(
+        PersistentDirectory(path: directory.path).recordUse(
             "cached mount \(offer.id) from node \(mounts.dialer.name(of: offer.holder))",
             at: UnixTime.seconds)
     }

@@ -154,7 +154,7 @@ struct Claims: Sendable {
                 // If the arbiter is gone, nobody waits there.
                 try? await stream.send(message)
                 await stream.finish()
-                try? await withTimeLimit(farewellLimit, orThrow: PeerCallError.ended) {
+                try? await withTimeout(farewellLimit, orThrow: PeerCallError.ended) {
                     try await withTaskCancellationHandler {
                         // The arbiter ends its side when it has the outcome; a reset before that could lose it.
                         while try await stream.receive() != nil {}

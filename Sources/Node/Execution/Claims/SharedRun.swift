@@ -194,7 +194,7 @@ struct OrphanedRuns: Sendable {
         list.runs.withLock { $0.append((build, run, vigil)) }
         jobs.start(for: .current) { [graceTime, logger, list] in
             defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.vigil == vigil } } }
-            _ = try? await withTimeLimit(graceTime) { await run.waitUntilEnded() }
+            _ = try? await withTimeout(graceTime) { await run.waitUntilEnded() }
             guard run.giveUp(vigil), !Task.isCancelled else { return }
             logger.warning(
                 "no build has come back for a step whose home is gone; it is stopped, and a later build runs it anew",

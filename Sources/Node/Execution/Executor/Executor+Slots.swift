@@ -21,7 +21,7 @@ extension Executor {
     /// A step that the kernel kills for want of memory waits for an empty node, and `body` runs once more, unless the
     /// step had most of the memory already.
     func inSlot<T: Sendable>(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ body: @Sendable (StepShare) async throws -> T
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T {
         var request = SlotRequest(
             build: execution.build.id, isFromPeer: execution.priority == .peer, priority: execution.build.priority)
@@ -38,23 +38,23 @@ extension Executor {
             return value
         case .file, .merge, .diff:
             let notice = notice("\(fileSlots.count) places for file operations", observer)
-            return try await fileSlots.withSlot(request, notice: notice) { _ in try await body(StepShare()) }
-        default: return try await body(StepShare())
+            return try await fileSlots.withSlot(request, notice: notice) { _ in try await body(StepResourceOptions()) }
+        default: return try await body(StepResourceOptions())
         }
     }
 
     /// Runs a step in a slot and learns its memory; nil when it has to run once more, alone.
     private func attempt<T: Sendable>(
         _ request: SlotRequest, _ execution: StepRequest, _ observer: StepRequest.Observer,
-        _ body: @Sendable (StepShare) async throws -> T
+        _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T? {
         let (asked, wait) = (clock.now, Span.begin("wait for a slot"))
         return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
             wait?.end()
-            counters.meters.note { $0.queueWaits.add(clock.now - asked) }
+            counters.meters.update { $0.queueWaits.add(clock.now - asked) }
             let report = MemoryReport()
             // In a spare slot it gets more processor time than all slots together, if it can use that much.
-            let share = StepShare(processorWeight: isSpare ? slots.count + 1 : 1) { use in
+            let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1) { use in
                 report.use.withLock { $0 = use }
             }
             let result: Result<T, any Error>
@@ -74,19 +74,19 @@ extension Executor {
     }
 
     /// Whether a step ran out of memory while other steps held a substantial part of it.
-    private static func mayFitAlone(_ use: MemoryUse, _ error: OperationError) -> Bool {
+    private static func mayFitAlone(_ use: MemoryUsage, _ error: OperationError) -> Bool {
         guard case .limitExceeded(.memory(let totalBytes), _, _) = error else { return false }
         return totalBytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
     }
 
     private final class MemoryReport: Sendable {
-        let use = Mutex<MemoryUse?>(nil)
+        let use = Mutex<MemoryUsage?>(nil)
     }
 
-    private func lastWords(_ kill: MemoryUse.Kill, _ use: MemoryUse, _ request: SlotRequest, runsAgain: Bool) -> String
+    private func lastWords(_ kill: MemoryUsage.OOMKill, _ use: MemoryUsage, _ request: SlotRequest, runsAgain: Bool) -> String
     {
         let start = "the kernel killed a process of this step"
-        guard kill == .shortage else {
+        guard kill == .nodeOutOfMemory else {
             let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""
             return "\(start), which exceeded its own limit of memory\(limit); raise --memory"
         }

@@ -264,7 +264,7 @@ package struct Executor: Sendable {
     /// Runs `body` in a slot, unless the step is given back while it waits for one.
     private func inQueue<T: Sendable>(
         _ execution: StepRequest, _ observer: StepRequest.Observer,
-        _ body: @escaping @Sendable (StepShare) async throws -> T
+        _ body: @escaping @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T {
         try await waiting.queueing(execution) { begin in
             try await inSlot(execution, observer) { share in
@@ -276,7 +276,7 @@ package struct Executor: Sendable {
 
     /// Carries out the operation on inputs that are on this node.
     private func operate(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
             session: execution.session, build: execution.build, log: observer.log,

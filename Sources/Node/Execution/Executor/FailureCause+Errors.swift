@@ -59,7 +59,7 @@ extension FailureCause {
     }
 
     private static func of(_ error: SystemError) -> FailureCause {
-        error.rootlessObstacle == nil ? ofDisk(error.code) : .node(.privileges)
+        error.rootlessLimitation == nil ? ofDisk(error.code) : .node(.privileges)
     }
 
     private static func ofDisk(_ code: Int32) -> FailureCause {

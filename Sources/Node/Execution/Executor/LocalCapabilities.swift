@@ -14,19 +14,19 @@ package final class LocalCapabilities: Sendable {
 
     /// The parts of the node's description that do not change while it runs.
     private let configured: NodeInfo
-    private let devices: DeviceListing
+    private let devices: CDIDeviceCache
     private let steps: ContainerExecutor
     private let detected = Mutex<(capabilities: NodeCapabilities, at: ContinuousClock.Instant)?>(nil)
 
     /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
-    package init(_ configured: NodeInfo, devices: DeviceListing, steps: ContainerExecutor) {
+    package init(_ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor) {
         self.configured = configured
         self.devices = devices
         self.steps = steps
     }
 
     /// Detects the emulators and devices of this machine.
-    package static func detect(_ devices: DeviceListing) -> NodeCapabilities {
+    package static func detect(_ devices: CDIDeviceCache) -> NodeCapabilities {
         NodeCapabilities(emulators: Emulation.architectures).union(devices.devices.isEmpty ? [] : .devices)
     }
 

@@ -127,7 +127,7 @@ package final class HTTPSource: Sendable {
             try cache.store(entry, for: key)
             if entry.isPublic == true { try cache.store(entry, for: HTTPCache.question(url, attributes)) }
             return entry
-        } catch let failure as HTTPFailure {
+        } catch let failure as HTTPError {
             throw HTTPSourceError.unreachable(url, failure.description)
         }
     }
@@ -184,10 +184,10 @@ package final class HTTPSource: Sendable {
         var request = request
         request.method = "HEAD"
         request.set("If-None-Match", etag)
-        let answer: HTTPAnswer
+        let answer: HTTPResponse
         do {
             answer = try await client.send(request)
-        } catch let failure as HTTPFailure where failure.retryReason != nil && failure.retryReason != .unknownHost {
+        } catch let failure as HTTPError where failure.retryReason != nil && failure.retryReason != .unknownHost {
             return false
         }
         guard let current = answer.header("ETag") else { return answer.status == 304 }
@@ -214,7 +214,7 @@ package final class HTTPSource: Sendable {
                 let answer = try await client.send(request)
                 if try await backoff.wait(after: answer.retryReason, text: text, notice: notice) { continue }
                 return try await store(answer, to: request, known: known, context: context)
-            } catch let failure as HTTPFailure {
+            } catch let failure as HTTPError {
                 guard try await backoff.wait(after: failure.retryReason, text: text, notice: notice) else {
                     throw failure
                 }
@@ -223,7 +223,7 @@ package final class HTTPSource: Sendable {
     }
 
     private func store(
-        _ answer: HTTPAnswer, to request: HTTPRequest, known: HTTPCache.Entry?, context: OperationContext
+        _ answer: HTTPResponse, to request: HTTPRequest, known: HTTPCache.Entry?, context: OperationContext
     ) async throws -> HTTPCache.Entry {
         if answer.status == 304, let known { return known }
         guard (200..<300).contains(answer.status) else {

@@ -141,7 +141,7 @@ package struct DerivedTrees: Sendable {
                 try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
             }
         }
-        for origin in origins { DiskShare.forget(store.directory(of: origin).path) }
+        for origin in origins { TreeDiskUsage.invalidate(store.directory(of: origin).path) }
         try builder.finish { linked.contains(manifest.entries[$0].path) }
         try store.seal(staging.layer, as: manifest, staging.writes)
     }

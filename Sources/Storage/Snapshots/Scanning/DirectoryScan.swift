@@ -8,7 +8,7 @@ package import Transfer
 /// Times, owners, attributes, hard links and whiteouts count, also those of the directory itself. Sockets are left out.
 package struct DirectoryScan: Sendable {
     /// The node's own notes on a directory begin like this, and are no part of its content.
-    private static let notePrefix = Array("trusted.peerbuild.".utf8)
+    private static let attributePrefix = Array("trusted.peerbuild.".utf8)
     /// Scans of a directory in use until two in a row are equal, and so show the tree as it was at one instant.
     private static let passesMax = 4
 
@@ -38,7 +38,7 @@ package struct DirectoryScan: Sendable {
             scanner.objection = Self.objection(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
             try scanner.scan(FileDescriptor.directory(path))
             var entries = scanner.entries
-            entries[entries.count - 1].attributes.removeAll { $0.name.starts(with: Self.notePrefix) }
+            entries[entries.count - 1].attributes.removeAll { $0.name.starts(with: Self.attributePrefix) }
             let manifest = try layerManifest(entries)
             if spool == nil { files.add(manifest, at: path) } else { files.add(scanner.spooled) }
             (known, inodes) = (scanner.settledDigests, scanner.digests.inodes)

@@ -83,10 +83,10 @@ extension SnapshotStore {
     /// Bytes of the disk that a layer takes, with all that belongs to it; its share of files that other layers have too.
     ///
     /// Reads the whole layer the first time, and later on only if it shares files.
-    package func diskBytes(of layer: Digest) -> Int64 { DiskShare.ofUnchanging(directory(of: layer).path) }
+    package func diskBytes(of layer: Digest) -> Int64 { TreeDiskUsage.cachedBytes(directory(of: layer).path) }
 
     /// Notes that files of a layer have got names in another tree, with which it shares their bytes from now on.
-    package func noteLinks(to layer: Digest) { DiskShare.forget(directory(of: layer).path) }
+    package func noteLinks(to layer: Digest) { TreeDiskUsage.invalidate(directory(of: layer).path) }
 
     /// Layers on this node, and the bytes of content of those whose size is known; reads nothing.
     package var totals: (layers: Int, bytes: Int64) { withInventory { ($0.count, $0.bytes) } }

@@ -4,7 +4,7 @@ internal import Glibc
 /// One directory of a cache mount.
 package struct CacheMountDirectory: Sendable, Hashable {
     /// The note is an attribute of the directory: it changes in one go and goes with the directory.
-    private static let attribute = UserNamespace.notePrefix + "mount"
+    private static let attribute = UserNamespace.attributePrefix + "mount"
     private static let noteBytesMax = 2_048
 
     let root: String
@@ -16,7 +16,7 @@ package struct CacheMountDirectory: Sendable, Hashable {
     package var key: String { String(name.prefix { $0 != "-" }) }
 
     /// Whether the directory exists.
-    package var isThere: Bool { stat.of(path)?.isDirectory == true }
+    package var exists: Bool { stat.of(path)?.isDirectory == true }
 
     /// The last note that was written; empty when there is none.
     package var note: [UInt8] {
@@ -42,7 +42,7 @@ package struct CacheMountDirectory: Sendable, Hashable {
         for directory in [aside, new, staging] where mkdir(directory, 0o755) != 0 {
             throw SystemError("mkdir", directory, code: errno)
         }
-        guard !isThere else { return try change(path, staging) }
+        guard !exists else { return try change(path, staging) }
         let value = try change(new, staging)
         guard rename(new, path) == 0 else { throw SystemError("rename", new, code: errno) }
         return value

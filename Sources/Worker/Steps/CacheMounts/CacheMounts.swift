@@ -54,7 +54,7 @@ final class CacheMounts: Sendable {
         var first = 0
         var last = -1
         /// Builds that began it anew, the latest ones.
-        var renewals: [String] = []
+        var resets: [String] = []
     }
 
     private struct State {
@@ -74,17 +74,17 @@ final class CacheMounts: Sendable {
 
     private let root: String
     private let state: Mutex<State>
-    private let setKeeper = Mutex<(any CacheMountKeeper)?>(nil)
+    private let storedSynchronizer = Mutex<(any CacheMountSynchronizer)?>(nil)
 
     /// Hears of all uses and removals; nil where there are no other nodes to think of.
-    var keeper: (any CacheMountKeeper)? { setKeeper.withLock { $0 } }
+    var synchronizer: (any CacheMountSynchronizer)? { storedSynchronizer.withLock { $0 } }
 
     /// Directories whose names begin like this are removed at the next start.
     static let unfinishedPrefix = "new-"
     /// An empty file that names a directory which was given up while steps used it.
     private static let retiredPrefix = "retired-"
     /// More builds at once without the cache than that, and one of them may find a volume that it had begun empty again.
-    private static let renewalsMax = 64
+    private static let resetsMax = 64
 
     init(root: String) throws(SystemError) {
         self.root = root
@@ -111,7 +111,7 @@ final class CacheMounts: Sendable {
         self.state = Mutex(state)
     }
 
-    func keep(by keeper: any CacheMountKeeper) { setKeeper.withLock { $0 = keeper } }
+    func keep(by synchronizer: any CacheMountSynchronizer) { storedSynchronizer.withLock { $0 = synchronizer } }
 
     func directory(at path: String) -> CacheMountDirectory {
         CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))
@@ -120,10 +120,10 @@ final class CacheMounts: Sendable {
     /// Takes a directory, waiting while a LOCKED one is in use.
     ///
     /// `build` names a build that ignores the cache: the first time that it comes, the directory is a new one, which stays.
-    func acquire(_ key: String, _ sharing: Pb_CacheSharingOpt, renewedFor build: String?) async throws -> Lease {
+    func acquire(_ key: String, _ sharing: Pb_CacheSharingOpt, resetFor build: String?) async throws -> Lease {
         while true {
             try Task.checkCancellation()
-            if let build { renew(key, for: build) }
+            if let build { reset(key, for: build) }
             if let lease = take(key, sharing) { return lease }
             try await waitForRelease(of: key)
         }
@@ -173,13 +173,13 @@ final class CacheMounts: Sendable {
 
     // MARK: Beginning anew
 
-    private func renew(_ key: String, for build: String) {
+    private func reset(_ key: String, for build: String) {
         let (free, resumed) = state.withLock { state in
             var volume = state.volumes[key] ?? Volume()
-            guard !volume.renewals.contains(build) else {
+            guard !volume.resets.contains(build) else {
                 return ([String](), [CheckedContinuation<Void, any Error>]())
             }
-            volume.renewals = volume.renewals.suffix(Self.renewalsMax - 1) + [build]
+            volume.resets = volume.resets.suffix(Self.resetsMax - 1) + [build]
             var free: [String] = []
             for number in volume.first..<max(volume.first, volume.last + 1) {
                 let path = path(key, number)
@@ -205,7 +205,7 @@ final class CacheMounts: Sendable {
     private func marker(of path: String) -> String { "\(root)/\(Self.retiredPrefix)\(path.dropFirst(root.count + 1))" }
 
     private func discard(_ path: String) {
-        keeper?.forget(directory(at: path))
+        synchronizer?.forget(directory(at: path))
         // A crash must not leave half of it under its name.
         if (try? directory(at: path).remove()) == nil { FileTree.remove(path) }
         unlink(marker(of: path))
@@ -292,12 +292,12 @@ extension CacheMounts {
             guard !Self.pathsInUse(state, path).contains(path(of: name)),
                 rename(path(of: name), aside) == 0 || errno == ENOENT
             else { return false }
-            keeper?.forget(directory(at: path(of: name)))
+            synchronizer?.forget(directory(at: path(of: name)))
             return true
         }
         guard isFree else { return false }
         FileTree.remove(aside)
-        keeper?.tidy()
+        synchronizer?.removeOrphanedSnapshots()
         return true
     }
 

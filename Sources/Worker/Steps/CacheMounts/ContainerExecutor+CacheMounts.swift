@@ -13,7 +13,7 @@ extension ContainerExecutor {
     /// One directory that steps share by name.
     package struct CacheMount: Sendable {
         package let name: String
-        package let directory: KeptDirectory
+        package let directory: PersistentDirectory
         package let isInUse: Bool
     }
 
@@ -33,7 +33,7 @@ extension ContainerExecutor {
 
     package func cacheMounts() -> [CacheMount] {
         caches.kept().map {
-            CacheMount(name: $0.name, directory: KeptDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
+            CacheMount(name: $0.name, directory: PersistentDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
         }
     }
 
@@ -41,16 +41,16 @@ extension ContainerExecutor {
     package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
 
     /// Lets a keeper see every use of a cache mount; call it before the first step.
-    package func keepCacheMounts<Keeper: CacheMountKeeper>(by make: (CacheMountShelf) -> Keeper) -> Keeper {
+    package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(by make: (CacheMountStore) -> Synchronizer) -> Synchronizer {
         let directories = caches.kept().map { caches.directory(at: caches.path(of: $0.name)) }
-        let shelf = CacheMountShelf(directories: directories) { [weak caches] key, reset in
+        let store = CacheMountStore(directories: directories) { [weak caches] key, reset in
             guard let caches else { throw CancellationError() }
-            let lease = try await caches.acquire(key, .shared, renewedFor: reset)
+            let lease = try await caches.acquire(key, .shared, resetFor: reset)
             return (caches.directory(at: lease.path), { caches.release(lease) })
         }
-        let keeper = make(shelf)
-        caches.keep(by: keeper)
-        return keeper
+        let synchronizer = make(store)
+        caches.keep(by: synchronizer)
+        return synchronizer
     }
 
     /// Takes each cache directory once, in an order that is the same for all steps: none waits for itself or in a circle.
@@ -60,22 +60,22 @@ extension ContainerExecutor {
             guard mount.input < request.inputs.count else {
                 throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
             }
-            let wish = CacheMounts.Request(
+            let mountRequest = CacheMounts.Request(
                 mount.cacheOpt, initial: mount.input >= 0 ? name(of: request.inputs[Int(mount.input)]) : nil,
                 selector: mount.selector)
-            wanted[wish.key, default: (wish, [])].request.merge(wish)
-            wanted[wish.key]?.positions.append(position)
+            wanted[mountRequest.key, default: (mountRequest, [])].request.merge(mountRequest)
+            wanted[mountRequest.key]?.positions.append(position)
         }
         guard !wanted.isEmpty else { return }
         let (context, sources) = (request.context, sources(of: request))
         do {
-            for (_, (wish, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
-                let isReset = context.ignoresCache || context.resetMounts.contains(wish.id)
+            for (_, (mountRequest, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
+                let isReset = context.ignoresCache || context.resetMounts.contains(mountRequest.id)
                 let use = CacheMountUse(
-                    id: wish.id, key: wish.key, writes: positions.contains { !request.mounts[$0].readonly },
+                    id: mountRequest.id, key: mountRequest.key, writes: positions.contains { !request.mounts[$0].readonly },
                     hasInitialContent: request.mounts[positions[0]].input >= 0,
                     resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
-                let held = try await acquire(wish, use, at: positions[0], context)
+                let held = try await acquire(mountRequest, use, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
             }
@@ -114,17 +114,17 @@ extension ContainerExecutor {
     }
 
     private func acquire(
-        _ wish: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
+        _ mountRequest: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
     ) async throws -> HeldCache {
-        let (keeper, notice) = (caches.keeper, "waiting for the cache mount \(wish.id), which another step has locked")
+        let (synchronizer, notice) = (caches.synchronizer, "waiting for the cache mount \(mountRequest.id), which another step has locked")
         let unlock = try await WaitNotice.during(notice, context.progress) { _ in
-            wish.sharing == .locked ? try await keeper?.lock(use) : nil
+            mountRequest.sharing == .locked ? try await synchronizer?.lock(use) : nil
         }
         do {
             // After the lock: its last holder has finished writing.
-            let plan = try await keeper?.prepare(use, context)
+            let plan = try await synchronizer?.prepare(use, context)
             let lease = try await WaitNotice.during(notice, context.progress) { _ in
-                try await caches.acquire(wish.key, wish.sharing, renewedFor: plan == nil ? use.resetBy : plan?.reset)
+                try await caches.acquire(mountRequest.key, mountRequest.sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
             }
             return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
         } catch {
@@ -173,14 +173,14 @@ extension ContainerExecutor {
         let now = Int64(time(nil))
         for held in request.heldCaches {
             let command = request.op.meta.args.joined(separator: " ")
-            KeptDirectory(path: held.lease.path).noteUse(
+            PersistentDirectory(path: held.lease.path).recordUse(
                 "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
             release(held)
         }
     }
 
     private func release(_ held: HeldCache) {
-        if held.hasEntered { caches.keeper?.leave(caches.directory(at: held.lease.path), held.use) }
+        if held.hasEntered { caches.synchronizer?.leave(caches.directory(at: held.lease.path), held.use) }
         caches.release(held.lease)
         held.unlock?()
     }

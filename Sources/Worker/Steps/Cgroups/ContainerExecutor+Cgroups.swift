@@ -5,45 +5,45 @@ internal import Interfaces
 /// The cgroups in which steps are measured and limited.
 extension ContainerExecutor {
     /// The control group around this node's steps, and whether it is one of version 2.
-    package var controlGroup: (path: String, isUnified: Bool) {
-        (configuration.controlGroupParent, ControlGroups.isUnified)
+    package var cgroup: (path: String, isUnified: Bool) {
+        (configuration.cgroupParent, Cgroup.isUnified)
     }
 
     /// Whether this node makes the groups that the step runs in, and the runtime none.
-    func canPlace(_ request: Request, _ runtime: ContainerRuntime) -> Bool {
+    func managesCgroup(_ request: Request, _ runtime: ContainerRuntime) -> Bool {
         UserNamespace.current != nil
-            || (runtime.canLeaveGroups && request.resources == nil && request.devices.nodes.isEmpty)
+            || (runtime.supportsExternalCgroups && request.resources == nil && request.devices.nodes.isEmpty)
     }
 
     /// Makes a group around the one that the runtime will make and remove, so that its counts outlast the step.
     ///
     /// False when the step needs none, as the runtime leaves its groups to this node, or when none can be made.
-    func nest(_ request: Request, _ runtime: ContainerRuntime, _ groups: ControlGroups) -> Bool {
-        !canPlace(request, runtime) && StepCgroup.make(groups, devices: nil) != nil
+    func nest(_ request: Request, _ runtime: ContainerRuntime, _ cgroup: Cgroup) -> Bool {
+        !managesCgroup(request, runtime) && StepCgroup.make(cgroup, devices: nil) != nil
     }
 
     /// Sets the CPU weight and the limits of a container's cgroups before it starts, and returns what to monitor.
     ///
     /// `StepCleanup` undoes it.
     func limit(
-        _ request: Request, _ mounts: StepMounts, _ tidying: inout StepCleanup, timeout: Duration
+        _ request: Request, _ mounts: StepMounts, _ cleanup: inout StepCleanup, timeout: Duration
     ) -> ResourceMonitor.Subject {
-        let groups = tidying.groups
-        groups.weigh(
-            request.share.processorWeight, shares: request.resources?.cpuShares ?? 0, isUnified: ControlGroups.isUnified
+        let cgroup = cleanup.cgroup
+        cgroup.setCPUWeight(
+            request.share.cpuWeight, shares: request.resources?.cpuShares ?? 0, isUnified: Cgroup.isUnified
         ) { StepCgroup.write([$0], to: $1) }
         let ownMemoryBytes = request.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
-        cgroups.add(groups, hasOwnMemoryLimit: ownMemoryBytes != nil)
-        tidying.cgroups = cgroups
+        limiter.add(cgroup, hasOwnMemoryLimit: ownMemoryBytes != nil)
+        cleanup.limiter = limiter
         let cacheMounts = Set(request.mounts.filter { $0.mountType == .cache && !$0.readonly }.map(\.dest))
         let disk = request.context.diskLimit.map { limit in
             DiskUsageMeter(
                 limit, root: configuration.root, upperDirectories: mounts.upperDirectories,
                 cacheDirectories: mounts.mounts.filter { cacheMounts.contains($0.destination) }.map(\.source),
-                groups: groups)
+                cgroup: cgroup)
         }
         return ResourceMonitor.Subject(
-            groups: groups, cgroups: cgroups, isNested: tidying.isNested, ownMemoryBytes: ownMemoryBytes,
+            cgroup: cgroup, limiter: limiter, isNested: cleanup.isNested, ownMemoryBytes: ownMemoryBytes,
             endsAtOOMKill: request.op.security != .insecure, timeout: timeout, disk: disk)
     }
 
@@ -55,7 +55,7 @@ extension ContainerExecutor {
     ) throws(OperationError) {
         let hasFailed = !request.op.meta.accepts(exitCode: code)
         monitor.finish(code: code, hasFailed: hasFailed)
-        request.share.measured(monitor.memory)
+        request.share.reportMemoryUsage(monitor.memory)
         // The kernel may have killed the runtime instead of the container.
         if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
         guard let violation = monitor.violation else { return }

@@ -16,36 +16,36 @@ struct StepCgroup {
     /// Makes the groups; nil where this node can't, so that the runtime tries in its way and says what is wrong.
     ///
     /// `rules` says what is allowed with device nodes; nil is everything.
-    static func make(_ groups: ControlGroups, devices rules: [DeviceRule]?) -> StepCgroup? {
-        let place = ControlGroups.isUnified ? unified(groups, rules) : split(groups, rules)
-        if place == nil { groups.remove() }
-        return place
+    static func make(_ cgroup: Cgroup, devices rules: [DeviceRule]?) -> StepCgroup? {
+        let placement = Cgroup.isUnified ? unified(cgroup, rules) : split(cgroup, rules)
+        if placement == nil { cgroup.remove() }
+        return placement
     }
 
-    private static func unified(_ groups: ControlGroups, _ rules: [DeviceRule]?) -> StepCgroup? {
-        let path = ControlGroups.root + groups.path
-        guard makeDirectories(path, below: ControlGroups.root, each: { _ in true }) else { return nil }
+    private static func unified(_ cgroup: Cgroup, _ rules: [DeviceRule]?) -> StepCgroup? {
+        let path = Cgroup.root + cgroup.path
+        guard makeDirectories(path, below: Cgroup.root, each: { _ in true }) else { return nil }
         if ["/memory.events", "/cpu.weight", "/pids.max"].contains(where: { access(path + $0, F_OK) != 0 }) {
-            groups.enableControllers { write([$0], to: $1) }
+            cgroup.enableControllers { write([$0], to: $1) }
         }
         guard let group = try? FileDescriptor.open(path, O_RDONLY | O_DIRECTORY) else { return nil }
         if let rules, (try? DeviceRule.enforce(rules, in: group)) == nil { return nil }
         return StepCgroup(group: group)
     }
 
-    private static func split(_ groups: ControlGroups, _ rules: [DeviceRule]?) -> StepCgroup? {
+    private static func split(_ cgroup: Cgroup, _ rules: [DeviceRule]?) -> StepCgroup? {
         var files: [String] = []
-        for hierarchy in ControlGroups.splitHierarchies {
-            let root = "\(ControlGroups.root)/\(hierarchy)"
+        for hierarchy in Cgroup.v1Hierarchies {
+            let root = "\(Cgroup.root)/\(hierarchy)"
             // A group without processors and memory nodes takes no process (cgroup-v1/cpusets).
-            let isReady = makeDirectories(root + groups.path, below: root) { directory in
+            let isReady = makeDirectories(root + cgroup.path, below: root) { directory in
                 !hierarchy.contains("cpuset") || ["cpuset.cpus", "cpuset.mems"].allSatisfy { inherit($0, directory) }
             }
             guard isReady else { return nil }
             if let rules, hierarchy.split(separator: ",").contains("devices") {
-                guard restrict(root + groups.path, rules) else { return nil }
+                guard restrict(root + cgroup.path, rules) else { return nil }
             }
-            files.append("\(root)\(groups.path)/tasks")
+            files.append("\(root)\(cgroup.path)/tasks")
         }
         return files.isEmpty ? nil : StepCgroup(taskFiles: files)
     }

@@ -17,15 +17,15 @@ extension ContainerExecutor {
     }
 
     private func diagnoseCgroups() -> Finding {
-        let groups = ControlGroups(path: configuration.controlGroupParent + "/doctor-" + nextID())
-        let isCreated = StepCgroup.make(groups, devices: nil) != nil
-        defer { groups.remove() }
+        let cgroup = Cgroup(path: configuration.cgroupParent + "/doctor-" + nextID())
+        let isCreated = StepCgroup.make(cgroup, devices: nil) != nil
+        defer { cgroup.remove() }
         let limits = [
-            ("memory", ControlGroups.isUnified ? "memory.max" : "memory.limit_in_bytes"), ("pids", "pids.max"),
+            ("memory", Cgroup.isUnified ? "memory.max" : "memory.limit_in_bytes"), ("pids", "pids.max"),
         ]
-        let missing = limits.filter { access(groups.file($1, of: $0), W_OK) != 0 }.map(\.0)
+        let missing = limits.filter { access(cgroup.file($1, of: $0), W_OK) != 0 }.map(\.0)
         if missing.isEmpty {
-            return Finding(.ok, .cgroups, "cgroup \(ControlGroups.isUnified ? "v2" : "v1") limits memory and processes")
+            return Finding(.ok, .cgroups, "cgroup \(Cgroup.isUnified ? "v2" : "v1") limits memory and processes")
         }
         let message = "steps have no \(missing.joined(separator: " and no ")) limit, so a step can exhaust the machine"
         guard UserNamespace.current == nil else {
@@ -33,12 +33,12 @@ extension ContainerExecutor {
         }
         guard isCreated else {
             return Finding(
-                .error, .cgroups, "no cgroup can be created in \(ControlGroups.root)",
+                .error, .cgroups, "no cgroup can be created in \(Cgroup.root)",
                 remedy: "mount it writable and run the node as root (in Docker: --privileged)")
         }
         return Finding(
             .warning, .cgroups, message,
-            remedy: "enable the controller in \(ControlGroups.root), and in a container keep the image's entrypoint")
+            remedy: "enable the controller in \(Cgroup.root), and in a container keep the image's entrypoint")
     }
 
     private func diagnoseNetwork() async -> Finding {
@@ -53,7 +53,7 @@ extension ContainerExecutor {
     }
 
     private static func diagnose(_ dns: DNSSettings) -> Finding {
-        let servers = ResolverFile.ofTheMachine.overridden(by: dns).nameServers
+        let servers = ResolvConf.ofHost.overridden(by: dns).nameServers
         let silent = servers.filter { !answers($0) }
         guard servers.isEmpty || !silent.isEmpty else {
             return Finding(.ok, .dns, "name servers answer: " + servers.joined(separator: ", "))

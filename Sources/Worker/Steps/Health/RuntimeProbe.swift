@@ -36,7 +36,7 @@ package final class RuntimeProbe: Sendable {
     }
 
     /// The layer of a container that runs now: it is gone in a moment, and no part of what a node keeps.
-    package var passingLayer: Digest? { current.withLock(\.self) }
+    package var probeLayer: Digest? { current.withLock(\.self) }
 
     /// Gives what is missing; nil when steps can run.
     ///
@@ -47,7 +47,7 @@ package final class RuntimeProbe: Sendable {
         do {
             layer = try await BlockingThread.run { try self.makeLayer(program) }
         } catch {
-            return lackOfStorage(error)
+            return storageFailure(error)
         }
         current.withLock { $0 = layer.id }
         // One that a step came to use meanwhile stays until a prune.
@@ -72,7 +72,7 @@ package final class RuntimeProbe: Sendable {
             throw error
         } catch {
             try Task.checkCancellation()
-            return lackOfContainers(error)
+            return runtimeFailure(error)
         }
     }
 
@@ -89,7 +89,7 @@ package final class RuntimeProbe: Sendable {
         return try snapshots.commit(work) ?? snapshots.emptyLayer()
     }
 
-    private func lackOfStorage(_ error: any Error) -> MissingCapability {
+    private func storageFailure(_ error: any Error) -> MissingCapability {
         // If a plain file can be written, it is the mount that fails.
         let probe = "\(snapshots.root)/trial"
         defer { unlink(probe) }
@@ -102,13 +102,13 @@ package final class RuntimeProbe: Sendable {
         return MissingCapability(.overlay, reason: "\(error)")
     }
 
-    private func lackOfContainers(_ error: any Error) -> MissingCapability {
+    private func runtimeFailure(_ error: any Error) -> MissingCapability {
         switch error {
         case OperationError.runtimeMissing: MissingCapability(.runtime, reason: "\(error)")
         case OperationError.diskFull, SnapshotError.diskFull: MissingCapability(.disk, reason: "\(error)")
         default:
             MissingCapability(
-                steps.canMakeGroups ? .runtime : .controlGroups, reason: Self.reason(error) + steps.maskedProcRemedy)
+                steps.canCreateCgroups ? .runtime : .controlGroups, reason: Self.reason(error) + steps.maskedProcRemedy)
         }
     }
 

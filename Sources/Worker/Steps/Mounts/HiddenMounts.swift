@@ -7,16 +7,16 @@ internal import Glibc
 /// overlays of other steps go with it, as a namespace that keeps them would keep them alive after they are unmounted.
 enum HiddenMounts {
     /// A rootless node may not detach that hierarchy, so it covers it in its own mount namespace.
-    static func coverWithoutRoot() {
-        guard UserNamespace.current != nil, ControlGroups.isHybridWithControllers else { return }
-        mount("tmpfs", "\(ControlGroups.root)/unified", "tmpfs", UInt(MS_RDONLY), nil)
+    static func coverIfRootless() {
+        guard UserNamespace.current != nil, Cgroup.isHybridWithControllers else { return }
+        mount("tmpfs", "\(Cgroup.root)/unified", "tmpfs", UInt(MS_RDONLY), nil)
     }
 
     /// Nil where nothing has to be hidden, which is every node with one kind of hierarchy.
     static func paths(keeping kept: [String]) throws -> [String]? {
-        guard ControlGroups.isHybridWithControllers, UserNamespace.current == nil else { return nil }
+        guard Cgroup.isHybridWithControllers, UserNamespace.current == nil else { return nil }
         let overlays = try MountTable.entries().filter { $0.fileSystemType == "overlay" }.map(\.mountPoint)
-        return ["\(ControlGroups.root)/unified"]
+        return ["\(Cgroup.root)/unified"]
             + overlays.filter { path in path != "/" && !kept.contains { $0 == path || $0.hasPrefix(path + "/") } }
     }
 }

@@ -28,7 +28,7 @@ final class StepMounts {
     private var shown: [[String]: Output] = [:]
     private var contents: [Content] = []
     private var stubs = MountStubs()
-    private(set) var mounts: [ContainerSpecification.Mount] = []
+    private(set) var mounts: [OCIRuntimeSpec.Mount] = []
     private(set) var sockets: [SSHSocket] = []
 
     private enum Output {
@@ -77,7 +77,7 @@ final class StepMounts {
     }
 
     /// A file or directory of this machine that belongs to a device; never part of the result.
-    func addDevice(_ mount: DeviceEdits.Mount) {
+    func addDevice(_ mount: CDIContainerEdits.Mount) {
         let isBind = mount.type.isEmpty || mount.type == "bind"
         let hasBind = !isBind || mount.options.contains("bind") || mount.options.contains("rbind")
         append(
@@ -146,7 +146,7 @@ final class StepMounts {
     }
 
     /// Commits what a failed step wrote: a tree for each mount, nil for those that have none, or could not be kept.
-    func leftBehind(by mounts: [Pb_Mount]) -> [LayerChain?] {
+    func commitPartialResults(by mounts: [Pb_Mount]) -> [LayerChain?] {
         removeStubs()
         return mounts.map { mount in
             let place = Self.components(mount.dest)
@@ -229,13 +229,13 @@ final class StepMounts {
         append(bind(socket.path, at: destination, ["rw", "nosuid", "nodev", "noexec"]))
     }
 
-    private func append(_ mount: ContainerSpecification.Mount, content: String? = nil) {
+    private func append(_ mount: OCIRuntimeSpec.Mount, content: String? = nil) {
         mounts.append(mount)
         contents.append(
             Content(destination: Self.components(mount.destination), tree: content.flatMap { try? RootedTree($0) }))
     }
 
-    private func bind(_ source: String, at destination: String, _ options: [String]) -> ContainerSpecification.Mount {
+    private func bind(_ source: String, at destination: String, _ options: [String]) -> OCIRuntimeSpec.Mount {
         .init(destination: destination, type: "bind", source: source, options: ["rbind", "rprivate"] + options)
     }
 

@@ -22,9 +22,9 @@ struct ContainerRun {
     var stateDirectory: String
     var bundle: String
     var id: String
-    var groups: ControlGroups
+    var cgroup: Cgroup
     /// Where the runtime starts; nil when it makes the groups itself.
-    var place: StepCgroup?
+    var placement: StepCgroup?
     /// Mounts to keep from the runtime; nil when there is nothing to hide.
     var hiddenMounts: [String]?
     /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
@@ -46,16 +46,16 @@ struct ContainerRun {
         let output = try Pipe()
         let errors = try Pipe()
         let (process, watch) = try startWatched(output: output, errors: errors)
-        let (code, obstacle) = pump(
+        let (code, unavailableReason) = pump(
             process, watch, [output.reading, errors.reading], log: &log, monitor: monitor, cancellation: cancellation,
             sockets: sockets, accepted: accepted)
         if cancellation.isRaised {
             cleanUp()
             return .cancelled
         }
-        if let obstacle {
+        if let unavailableReason {
             cleanUp()
-            return .needsRoot(reason: obstacle)
+            return .needsRoot(reason: unavailableReason)
         }
         // The monitor has had it killed, which is no error of the runtime.
         if monitor.violation != nil { return .exited(ResourceMonitor.killedCode) }
@@ -64,10 +64,10 @@ struct ContainerRun {
         return .notStarted(reason: reason)
     }
 
-    private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegeWatch?) {
+    private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegedCallMonitor?) {
         guard let namespace = UserNamespace.current else { return (try start(output: output, errors: errors), nil) }
         return try DisposableThread.run {
-            let watch = try PrivilegeWatch(in: namespace)
+            let watch = try PrivilegedCallMonitor(in: namespace)
             return (try start(output: output, errors: errors), watch)
         }
     }
@@ -85,11 +85,11 @@ struct ContainerRun {
     func launch(
         _ command: [String], log: String, input: FileDescriptor?, output: FileDescriptor, errors: FileDescriptor
     ) throws(SystemError) -> ChildProcess {
-        let options = place == nil ? [] : ["--cgroup-manager", "disabled"]
+        let options = placement == nil ? [] : ["--cgroup-manager", "disabled"]
         return try ChildProcess(
             [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
             environment: Self.environment, directory: bundle, input: input, output: output, errors: errors,
-            detachedMounts: hiddenMounts, taskFiles: place?.taskFiles, cgroup: place?.group, executable: sealedRuntime)
+            detachedMounts: hiddenMounts, taskFiles: placement?.taskFiles, cgroup: placement?.group, executable: sealedRuntime)
     }
 
     private var logPath: String { "\(bundle)/runtime.log" }
@@ -99,10 +99,10 @@ struct ContainerRun {
     ///
     /// Gives the exit code, and the reason if `watch` has ended the step.
     private func pump(
-        _ process: ChildProcess, _ watch: PrivilegeWatch?, _ streams: [FileDescriptor], log: inout StepLog,
+        _ process: ChildProcess, _ watch: PrivilegedCallMonitor?, _ streams: [FileDescriptor], log: inout StepLog,
         monitor: ResourceMonitor,
         cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
-    ) -> (code: Int32, obstacle: String?) {
+    ) -> (code: Int32, unavailableReason: String?) {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         let readable = Int16(POLLIN)
         var requests = streams.map { pollfd(fd: $0.number, events: readable, revents: 0) }
@@ -111,7 +111,7 @@ struct ContainerRun {
         requests += sockets.map { pollfd(fd: $0.listener.number, events: readable, revents: 0) }
         requests.append(pollfd(fd: watch?.listener.descriptor.number ?? -1, events: readable, revents: 0))
         let watchIndex = requests.count - 1
-        var obstacle: String?
+        var unavailableReason: String?
         let processIndex = streams.count
         let cancelIndex = streams.count + 1
         var attempts = 0
@@ -130,16 +130,16 @@ struct ContainerRun {
             }
             if requests[processIndex].revents != 0 { break }
             if requests[watchIndex].revents & readable != 0 {
-                obstacle = watch?.obstacle()
+                unavailableReason = watch?.unavailableReason()
             } else if requests[watchIndex].revents != 0 {
                 requests[watchIndex].fd = -1
             }
-            if obstacle != nil { requests[watchIndex].fd = -1 }
-            if !isCancelled, requests[cancelIndex].revents != 0 || obstacle != nil || monitor.check() {
+            if unavailableReason != nil { requests[watchIndex].fd = -1 }
+            if !isCancelled, requests[cancelIndex].revents != 0 || unavailableReason != nil || monitor.check() {
                 requests[cancelIndex].fd = -1
             }
             if requests[cancelIndex].fd < 0 {
-                groups.killAll(startedBy: process)
+                cgroup.killAll(startedBy: process)
                 attempts += 1
                 if attempts == Self.killAttemptsMax { process.kill() }
             }
@@ -148,7 +148,7 @@ struct ContainerRun {
         for index in streams.indices where requests[index].fd >= 0 {
             while streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) {}
         }
-        return (process.wait(), obstacle)
+        return (process.wait(), unavailableReason)
     }
 
     /// Passes one piece on; false at the end of the stream.
@@ -170,12 +170,12 @@ struct ContainerRun {
 
     /// Removes what the runtime may have left when it was killed, or failed half way.
     func cleanUp() {
-        groups.destroy(rounds: Self.killAttemptsMax)
+        cgroup.destroy(rounds: Self.killAttemptsMax)
         guard access("\(stateDirectory)/\(id)", F_OK) == 0 else { return }
         let deletion = try? ChildProcess(
             [runtime.path, "--root", stateDirectory, "delete", "--force", id], environment: Self.environment,
             directory: bundle, detachedMounts: hiddenMounts)
         deletion?.wait()
-        groups.destroy(rounds: Self.killAttemptsMax)
+        cgroup.destroy(rounds: Self.killAttemptsMax)
     }
 }

@@ -11,7 +11,7 @@ struct ContainerRuntime {
     var isCrun: Bool { path.hasSuffix("/crun") }
 
     /// Whether it can leave control groups to its caller, which is crun's own option.
-    var canLeaveGroups: Bool { isCrun }
+    var supportsExternalCgroups: Bool { isCrun }
 
     /// Uses the configured program, which is a path or a name in `PATH`, or else the first one found.
     init(configured: String?) throws(OperationError) {

@@ -16,7 +16,7 @@ final class OrphanReaper: Sendable {
         exec 3<&0
         {
             read -r line && exit
-            for round in 1 2; do for note in "$STEPS"/*/\(RunDirectory.groupFile); do
+            for round in 1 2; do for note in "$STEPS"/*/\(RunDirectory.cgroupFile); do
                 group=; read -r group <"$note"
                 case $group in /?*) ;; *) continue ;; esac
                 for place in "$ROOT$group" "$ROOT$group"/* "$ROOT"/*"$group" "$ROOT"/*"$group"/*; do
@@ -36,7 +36,7 @@ final class OrphanReaper: Sendable {
             guard kept == nil, let pipe = try? Pipe(blocksReads: true),
                 let shell = try? ChildProcess(
                     ["/bin/sh", "-c", Self.script, "step-warden"],
-                    environment: ["STEPS=" + runDirectory, "ROOT=" + ControlGroups.root], input: pipe.reading)
+                    environment: ["STEPS=" + runDirectory, "ROOT=" + Cgroup.root], input: pipe.reading)
             else { return }
             shell.wait()
             kept = pipe

@@ -10,10 +10,10 @@ struct RunDirectory {
     /// Where the runtime keeps its state.
     var runtimeState: String { "\(path)/state" }
 
-    private let warden = OrphanReaper()
+    private let reaper = OrphanReaper()
 
     /// In the directory of a step: the path of its control groups.
-    static let groupFile = "cgroup"
+    static let cgroupFile = "cgroup"
     /// How long start-up waits for what a crash left to die.
     private static let cleanupRounds = 500
 
@@ -33,11 +33,11 @@ struct RunDirectory {
     }
 
     /// Makes the directory of one step and notes its control group for a start after a crash.
-    func makeBundle(_ id: String, groups: ControlGroups) throws(SystemError) -> String {
-        warden.watch(path)
+    func makeBundle(_ id: String, cgroup: Cgroup) throws(SystemError) -> String {
+        reaper.watch(path)
         let bundle = "\(path)/\(id)"
         try makeDirectory(bundle)
-        try Self.write(Array(groups.path.utf8), to: "\(bundle)/\(Self.groupFile)")
+        try Self.write(Array(cgroup.path.utf8), to: "\(bundle)/\(Self.cgroupFile)")
         return bundle
     }
 
@@ -54,7 +54,7 @@ struct RunDirectory {
 
     /// Unmounts the tmpfs.
     func close() {
-        warden.dismiss()
+        reaper.dismiss()
         umount2(path, Int32(MNT_DETACH))
         rmdir(path)
     }
@@ -65,10 +65,10 @@ struct RunDirectory {
 
     private static func cleanUp(_ path: String) {
         for entry in DirectoryListing.names(path) ?? [] {
-            let content = try? FileDescriptor.open("\(path)/\(entry)/\(groupFile)", O_RDONLY | O_NOFOLLOW)
-                .readAll(bytesMax: Int(PATH_MAX), name: groupFile)
+            let content = try? FileDescriptor.open("\(path)/\(entry)/\(cgroupFile)", O_RDONLY | O_NOFOLLOW)
+                .readAll(bytesMax: Int(PATH_MAX), name: cgroupFile)
             guard let content, !content.isEmpty else { continue }
-            ControlGroups(path: String(decoding: content, as: UTF8.self)).destroy(rounds: cleanupRounds)
+            Cgroup(path: String(decoding: content, as: UTF8.self)).destroy(rounds: cleanupRounds)
         }
         while umount2(path, Int32(MNT_DETACH)) == 0 {}
         FileTree.remove(path)

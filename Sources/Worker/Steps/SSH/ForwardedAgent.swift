@@ -8,7 +8,7 @@ internal import Tasks
 /// An SSH agent of the client for a program that the node itself runs.
 package enum ForwardedAgent {
     /// Runs `body` with the path of a socket that leads to the agent `id`; nobody but this node's user can open it.
-    package static func lend(
+    package static func withSocket(
         _ id: String, of session: any StepSession, _ body: @escaping @Sendable (_ socket: String) async throws -> Void
     ) async throws {
         // Below the temporary directory: programs take no longer path than 107 bytes.

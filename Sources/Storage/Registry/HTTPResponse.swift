@@ -1,0 +1,73 @@
+internal import Foundation
+internal import HTTP
+
+/// A registry's answer, whose body is read with a bound.
+extension HTTPResponse {
+    /// Longest error text that is taken into a message.
+    private static let errorBytesMax = 64 << 10
+    private static let errorTextMax = 300
+
+    var isOK: Bool { status == 200 }
+
+    var contentLength: Int64? { header("Content-Length").flatMap { Int64($0) } }
+
+    /// The whole body; throws when it is longer than `bytesMax`.
+    func body(bytesMax: Int, subject: String, host: String) async throws -> [UInt8] {
+        do {
+            if let bytes = try await bytes(upTo: bytesMax) { return bytes }
+        } catch {
+            throw HTTPTransport.mapped(error, subject: subject, host: host)
+        }
+        throw RegistryError(
+            .invalid, subject: subject, host: host, detail: "more than the \(bytesMax) bytes allowed")
+    }
+
+    /// The whole body; nil when it is longer.
+    private func bytes(upTo bytesMax: Int) async throws -> [UInt8]? {
+        var bytes: [UInt8] = []
+        for try await piece in body {
+            guard bytes.count + piece.count <= bytesMax else { return nil }
+            bytes += piece
+        }
+        return bytes
+    }
+
+    /// The error that a status other than success means, with the registry's own words.
+    func error(subject: String, host: String) async -> RegistryError {
+        let kind: RegistryError.Kind =
+            switch status {
+            case 401: .unauthorized
+            case 403: .denied
+            case 404: .notFound
+            default: .refused
+            }
+        var error = RegistryError(kind, subject: subject, host: host, status: status, detail: await words() ?? reason)
+        error.cause = retryReason
+        return error
+    }
+
+    private func words() async -> String? {
+        guard let bytes = try? await bytes(upTo: Self.errorBytesMax) else { return nil }
+        if let answer = try? JSONDecoder().decode(ErrorAnswer.self, from: Data(bytes)) {
+            let texts = answer.errors.map { error in
+                [error.code?.lowercased().replacing("_", with: " "), error.message].compactMap(\.self)
+                    .filter { !$0.isEmpty }.joined(separator: ": ")
+            }
+            if !texts.isEmpty { return String(texts.joined(separator: "; ").prefix(Self.errorTextMax)) }
+        }
+        guard header("Content-Type")?.hasPrefix("text/plain") == true else { return nil }
+        let text = String(decoding: bytes.prefix(Self.errorTextMax), as: UTF8.self)
+        let line = text.split(whereSeparator: \.isNewline).first.map(String.init)
+        return line?.trimmingCharacters(in: .whitespaces)
+    }
+}
+
+/// Error body of the distribution-spec ("Error Codes").
+private struct ErrorAnswer: Decodable {
+    var errors: [Entry]
+
+    struct Entry: Decodable {
+        var code: String?
+        var message: String?
+    }
+}

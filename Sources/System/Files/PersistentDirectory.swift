@@ -1,0 +1,58 @@
+internal import Glibc
+
+/// A directory that lives from build to build, with what `du` and `prune` want to know of it.
+///
+/// The facts are an extended attribute of the directory itself, which containers do not see: they last as long as it does.
+package struct PersistentDirectory: Sendable {
+    package struct Usage: Sendable, Hashable {
+        /// Unix time in seconds.
+        package var created: Int64
+        /// Unix time in seconds.
+        package var lastUsed: Int64
+        package var uses: Int64
+        /// What it is for, in words.
+        package var text: String
+    }
+
+    private static let attribute = UserNamespace.attributePrefix + "use"
+    private static let textBytesMax = 512
+
+    package let path: String
+
+    package init(path: String) { self.path = path }
+
+    /// Notes a use at `now`, in Unix seconds; a directory on a file system without attributes has none.
+    package func recordUse(_ text: String, at now: Int64) {
+        TreeDiskUsage.invalidate(path)
+        let known = stored
+        let kept = String(decoding: text.utf8.prefix(Self.textBytesMax), as: UTF8.self)
+        let line = "\(known?.created ?? now) \(now) \((known?.uses ?? 0) + 1) \(kept)"
+        try? ExtendedAttributes.set(Self.attribute, to: Array(line.utf8), at: path, shown: path)
+    }
+
+    private var stored: Usage? {
+        let bytes = (try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)) ?? []
+        let parts = String(decoding: bytes, as: UTF8.self).split(separator: " ", maxSplits: 3).map(String.init)
+        guard parts.count >= 3, let created = Int64(parts[0]), let lastUsed = Int64(parts[1]),
+            let uses = Int64(parts[2])
+        else { return nil }
+        return Usage(created: created, lastUsed: lastUsed, uses: uses, text: parts.count > 3 ? parts[3] : "")
+    }
+
+    /// What is known of it; the times of one that was made by an earlier version are those of its file system.
+    ///
+    /// Nil when it is not there.
+    package var usage: Usage? {
+        if let stored { return stored }
+        guard let status = stat.of(path) else { return nil }
+        let (changed, written) = (Int64(status.st_ctim.tv_sec), Int64(status.st_mtim.tv_sec))
+        return Usage(created: min(changed, written), lastUsed: max(changed, written), uses: 0, text: "")
+    }
+
+    /// Its share of the disk: files with names elsewhere count there too.
+    ///
+    /// One that nobody uses is read once after each use.
+    package func bytes(isInUse: Bool) -> Int64 {
+        isInUse ? TreeDiskUsage(of: path).bytes : TreeDiskUsage.cachedBytes(path)
+    }
+}

@@ -1,0 +1,226 @@
+internal import Synchronization
+
+/// One request under way: what its task and curl's thread know in common.
+final class HTTPTransfer: Sendable {
+    /// Bytes of an answer that wait for their reader; the sender waits beyond it.
+    static let bufferedMax = 1 << 20
+    /// Pieces that come one after the other are joined up to this size.
+    private static let pieceBytesMax = 256 << 10
+
+    struct Head: Sendable {
+        var status: Int
+        var reason: String
+        var headers: [(name: String, value: String)]
+    }
+
+    /// A place in a body that has to be sent; the round changes when the place is left for another.
+    struct BodyRead: Sendable, Equatable {
+        var offset: Int64
+        var round: Int
+    }
+
+    private struct State {
+        var head: Head?
+        var headWaiter: CheckedContinuation<Head, any Error>?
+        var pieces: [[UInt8]] = []
+        var buffered = 0
+        var pieceWaiter: CheckedContinuation<[UInt8]?, any Error>?
+        var isReceivingPaused = false
+        var outcome: Result<Void, any Error>?
+
+        var outgoing: [UInt8] = []
+        var outgoingStart = 0
+        /// Where the next piece to be sent begins, and whether somebody is at it.
+        var bodyRead = BodyRead(offset: 0, round: 0)
+        var needsBodyRead = true
+        var bodyReadWaiter: CheckedContinuation<BodyRead?, Never>?
+        var isSendingPaused = false
+    }
+
+    let request: HTTPRequest
+    private let state = Mutex(State())
+
+    init(_ request: HTTPRequest) { self.request = request }
+
+    var isOver: Bool { state.withLock { $0.outcome != nil } }
+
+    // MARK: The task's side
+
+    func head() async throws -> Head {
+        try await withCheckedThrowingContinuation { continuation in
+            let known: Result<Head, any Error>? = state.withLock { state in
+                if let head = state.head { return .success(head) }
+                if case .failure(let error) = state.outcome { return .failure(error) }
+                state.headWaiter = continuation
+                return nil
+            }
+            if let known { continuation.resume(with: known) }
+        }
+    }
+
+    /// The next bytes of the answer, nil at its end; `resume` lets the sender go on after it had to wait.
+    func nextPiece(resume: () -> Void) async throws -> [UInt8]? {
+        let isDue = state.withLock { state in
+            guard state.isReceivingPaused, state.buffered <= Self.bufferedMax / 2 else { return false }
+            state.isReceivingPaused = false
+            return true
+        }
+        if isDue { resume() }
+        return try await withCheckedThrowingContinuation { continuation in
+            let known: Result<[UInt8]?, any Error>? = state.withLock { state in
+                if !state.pieces.isEmpty {
+                    let piece = state.pieces.removeFirst()
+                    state.buffered -= piece.count
+                    return .success(piece)
+                }
+                switch state.outcome {
+                case .success: return .success(nil)
+                case .failure(let error): return .failure(error)
+                case nil:
+                    state.pieceWaiter = continuation
+                    return nil
+                }
+            }
+            if let known { continuation.resume(with: known) }
+        }
+    }
+
+    /// The next place of the body that has to be read; nil when no more is wanted.
+    func nextBodyRead() async -> BodyRead? {
+        await withCheckedContinuation { continuation in
+            let known: BodyRead?? = state.withLock { state in
+                if state.outcome != nil || state.head != nil { return .some(nil) }
+                if state.needsBodyRead {
+                    state.needsBodyRead = false
+                    return state.bodyRead
+                }
+                state.bodyReadWaiter = continuation
+                return nil
+            }
+            if let known { continuation.resume(returning: known) }
+        }
+    }
+
+    func supply(_ bytes: [UInt8], for bodyRead: BodyRead) {
+        state.withLock { state in
+            guard state.bodyRead == bodyRead else { return }
+            // Who asked meanwhile asked for these.
+            state.needsBodyRead = false
+            state.outgoing = bytes
+            state.outgoingStart = 0
+            state.bodyRead.offset += Int64(bytes.count)
+        }
+    }
+
+    // MARK: The thread's side
+
+    func received(_ head: Head) {
+        let (reader, feeder) = state.withLock { state in
+            state.head = head
+            defer { (state.headWaiter, state.bodyReadWaiter) = (nil, nil) }
+            return (state.headWaiter, state.bodyReadWaiter)
+        }
+        reader?.resume(returning: head)
+        feeder?.resume(returning: nil)
+    }
+
+    /// Takes bytes of the answer; false when the sender has to wait for the reader.
+    func received(_ bytes: UnsafeRawBufferPointer) -> Bool {
+        state.withLock { state in
+            guard state.buffered < Self.bufferedMax else {
+                state.isReceivingPaused = true
+                return false
+            }
+            if let last = state.pieces.indices.last, state.pieces[last].count + bytes.count <= Self.pieceBytesMax {
+                state.pieces[last].append(contentsOf: bytes)
+            } else {
+                var piece: [UInt8] = []
+                piece.reserveCapacity(Self.pieceBytesMax)
+                piece.append(contentsOf: bytes)
+                state.pieces.append(piece)
+            }
+            state.buffered += bytes.count
+            return true
+        }
+    }
+
+    /// Hands what has come to who waits for it.
+    func flush() {
+        let ready = state.withLock { state -> (CheckedContinuation<[UInt8]?, any Error>, [UInt8])? in
+            guard !state.pieces.isEmpty, let reader = state.pieceWaiter else { return nil }
+            state.pieceWaiter = nil
+            let piece = state.pieces.removeFirst()
+            state.buffered -= piece.count
+            return (reader, piece)
+        }
+        if let (reader, piece) = ready { reader.resume(returning: piece) }
+    }
+
+    /// Fills `buffer` with the next bytes of the request's body; nil when they have yet to be read.
+    func take(into buffer: UnsafeMutableRawBufferPointer) -> Int? {
+        let (count, feeder) = state.withLock { state -> (Int?, (CheckedContinuation<BodyRead?, Never>, BodyRead)?) in
+            let count = min(buffer.count, state.outgoing.count - state.outgoingStart)
+            if count > 0 {
+                state.outgoing.withUnsafeBytes {
+                    buffer.copyMemory(from: UnsafeRawBufferPointer(rebasing: $0[state.outgoingStart...].prefix(count)))
+                }
+                state.outgoingStart += count
+                return (count, nil)
+            }
+            guard state.bodyRead.offset < request.body?.size ?? 0 else { return (0, nil) }
+            state.isSendingPaused = true
+            guard let feeder = state.bodyReadWaiter else {
+                state.needsBodyRead = true
+                return (nil, nil)
+            }
+            state.bodyReadWaiter = nil
+            return (nil, (feeder, state.bodyRead))
+        }
+        if let (feeder, bodyRead) = feeder { feeder.resume(returning: bodyRead) }
+        return count
+    }
+
+    /// Sends the body from another place on: a redirect or a connection that broke wants it again.
+    func rewind(to offset: Int64) {
+        state.withLock { state in
+            state.outgoing = []
+            state.outgoingStart = 0
+            state.bodyRead = BodyRead(offset: offset, round: state.bodyRead.round + 1)
+        }
+    }
+
+    /// Whether it waits for its own side: for the reader of the answer, or for bytes to send.
+    var isBlockedLocally: Bool {
+        state.withLock { state in
+            // After the answer's head nobody reads more of the body.
+            state.isReceivingPaused
+                || state.head == nil && state.isSendingPaused && state.outgoingStart == state.outgoing.count
+        }
+    }
+
+    func sendingResumed() { state.withLock { $0.isSendingPaused = false } }
+
+    func fail(_ error: any Error) { finish(.failure(error)) }
+
+    /// Ends it: the first word counts.
+    ///
+    /// What has come before a failure can still be read.
+    func finish(_ outcome: Result<Void, any Error>) {
+        let waiting = state.withLock { state -> State? in
+            guard state.outcome == nil else { return nil }
+            state.outcome = outcome
+            defer { (state.headWaiter, state.pieceWaiter, state.bodyReadWaiter) = (nil, nil, nil) }
+            return state
+        }
+        guard let waiting else { return }
+        waiting.bodyReadWaiter?.resume(returning: nil)
+        switch outcome {
+        case .success:
+            waiting.headWaiter?.resume(throwing: HTTPError(.broken, "the answer has no head"))
+            waiting.pieceWaiter?.resume(returning: nil)
+        case .failure(let error):
+            waiting.headWaiter?.resume(throwing: error)
+            waiting.pieceWaiter?.resume(throwing: error)
+        }
+    }
+}

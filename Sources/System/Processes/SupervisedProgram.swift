@@ -1,0 +1,102 @@
+package import Files
+internal import Glibc
+
+/// A program that is run to its end, and stopped when it takes too long, hangs or says too much.
+package struct SupervisedProgram: Sendable {
+    /// How it ended.
+    package enum End: Sendable, Hashable {
+        /// The exit code, or 128 + signal.
+        case exited(Int32)
+        /// It ran longer than `Limits.total`.
+        case timedOut
+        /// It said nothing for `Limits.silence`.
+        case idleTimedOut
+        /// Its output is longer than `Limits.outputBytesMax`.
+        case outputTooLarge
+        case cancelled
+    }
+
+    package struct Limits: Sendable {
+        package var timeout: Duration
+        package var idleTimeout: Duration
+        package var outputBytesMax: Int
+
+        package init(timeout: Duration, idleTimeout: Duration, outputBytesMax: Int) {
+            self.timeout = timeout
+            self.idleTimeout = idleTimeout
+            self.outputBytesMax = outputBytesMax
+        }
+    }
+
+    private static let pieceBytes = 64 << 10
+
+    /// Absolute path of the program, then its arguments.
+    package var command: [String]
+    package var environment: [String]
+    package var directory: String
+    package var limits: Limits
+
+    package init(command: [String], environment: [String], directory: String, limits: Limits) {
+        self.command = command
+        self.environment = environment
+        self.directory = directory
+        self.limits = limits
+    }
+
+    /// Blocks until the program and all that it started have ended; `heard` gets its standard error piece by piece.
+    ///
+    /// It reads `input`, or nothing.
+    package func run(
+        input: FileDescriptor? = nil, cancellation: CancellationSignal, onErrorOutput: (ArraySlice<UInt8>) -> Void
+    ) throws(SystemError) -> (end: End, output: [UInt8]) {
+        if cancellation.isRaised { return (.cancelled, []) }
+        let (output, errors) = (try Pipe(), try Pipe())
+        let process = try ChildProcess(
+            command, environment: environment, directory: directory, input: input, output: output.writing,
+            errors: errors.writing)
+        output.closeWriting()
+        errors.closeWriting()
+        var printed: [UInt8] = []
+        let early = follow(process, [output.reading, errors.reading], cancellation) { stream, piece in
+            if stream == 0 { printed += piece } else { onErrorOutput(piece) }
+            return printed.count <= limits.outputBytesMax
+        }
+        // Also what it left behind: nobody else would end it.
+        process.killGroup()
+        let code = process.wait()
+        return (early ?? .exited(code), printed)
+    }
+
+    /// Reads both streams until the program has ended; says why it must not go on, if that comes first.
+    private func follow(
+        _ process: ChildProcess, _ streams: [FileDescriptor], _ cancellation: CancellationSignal,
+        _ take: (Int, ArraySlice<UInt8>) -> Bool
+    ) -> End? {
+        let clock = ContinuousClock()
+        let deadline = clock.now + limits.timeout
+        var idleDeadline = clock.now + limits.idleTimeout
+        var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
+        var requests = (streams + [process.pidfd]).map { pollfd(fd: $0.number, events: Int16(POLLIN), revents: 0) }
+        requests.append(pollfd(fd: cancellation.descriptor, events: Int16(POLLIN), revents: 0))
+        while true {
+            let now = clock.now
+            if now >= deadline { return .timedOut }
+            if now >= idleDeadline { return .idleTimedOut }
+            let left = (min(deadline, idleDeadline) - now).components
+            let milliseconds = left.seconds * 1000 + left.attoseconds / 1_000_000_000_000_000 + 1
+            guard poll(&requests, nfds_t(requests.count), Int32(clamping: milliseconds)) > 0 else { continue }
+            if requests[3].revents != 0 { return .cancelled }
+            for index in streams.indices where requests[index].revents != 0 {
+                idleDeadline = clock.now + limits.idleTimeout
+                let count = read(streams[index].number, &piece, piece.count)
+                if count > 0 {
+                    guard take(index, piece[..<count]) else { return .outputTooLarge }
+                } else if count == 0 || errno != EINTR && errno != EAGAIN {
+                    requests[index].fd = -1
+                }
+            }
+            // It has ended, and what it wrote before is read: nothing is waited for that it left behind.
+            if requests[2].revents != 0, requests[0].revents == 0, requests[1].revents == 0 { return nil }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+internal import CLinux
+internal import Files
+internal import Glibc
+internal import Processes
+
+/// Why a node cannot run without root on this machine; the text is the whole message, with the remedy.
+package struct RootlessError: Error, CustomStringConvertible {
+    package let description: String
+
+    init(_ text: String) { description = "cannot run a node without root: \(text). Or run the command as root." }
+}
+
+/// Makes this process the root of a user namespace of its own, where it can mount layers and run containers.
+///
+/// The program starts again in the same process. So its parent, its signals, its exit code and the descriptors and
+/// variables that systemd passes all stay what they are.
+package enum RootlessNamespace {
+    /// Fewer ids than the system accounts of a Debian image have are of no use.
+    private static let idsMin = 1_000
+    private static let messageBytesMax = 64 << 10
+
+    /// Whether `enter` has something to do: the process is neither the machine's root nor in its namespace already.
+    package static var isNeeded: Bool { outcome?.code != 0 && (geteuid() != 0 || UserNamespace.current != nil) }
+
+    private static var outcome: SystemError? {
+        var call: UnsafePointer<CChar>?
+        let code = linux_user_namespace_entry(&call)
+        return code < 0 ? nil : SystemError(call.map { String(cString: $0) } ?? "", code: code)
+    }
+
+    /// Starts the command again from its beginning, in the namespace; returns only where that is not needed.
+    ///
+    /// Call it before the command reads input or leaves anything behind.
+    package static func enter() throws(RootlessError) {
+        guard isNeeded else { return }
+        if let outcome { throw namespaceError(outcome) }
+        guard UserNamespace.hasKernel(5, 11) else {
+            throw RootlessError("overlayfs works in user namespaces from Linux 5.11 on; install a newer kernel")
+        }
+        let namespace = try make()
+        let arguments = CommandLine.arguments.map { strdup($0) } + [nil]
+        // By its real name, which `ps` shows; a program that was replaced meanwhile has none.
+        let program = realpath("/proc/self/exe", nil).map { String(cString: $0) } ?? "/proc/self/exe"
+        let code = withExtendedLifetime(namespace) { linux_restart_in_user_namespace($0.number, program, arguments) }
+        throw RootlessError("\(SystemError("execve", program, code: code))")
+    }
+
+    /// A new user namespace with its ids.
+    private static func make() throws(RootlessError) -> FileDescriptor {
+        var release: Int32 = -1
+        let holder = linux_hold_user_namespace(&release)
+        guard holder > 0 else { throw namespaceError(SystemError("clone", code: -holder)) }
+        defer {
+            close(release)
+            while waitpid(holder, nil, 0) < 0, errno == EINTR {}
+        }
+        if geteuid() == 0, let outer = UserNamespace.current {
+            try pass(outer, to: holder)
+        } else {
+            try mapSubordinateIDs(to: holder)
+        }
+        do { return try FileDescriptor.open("/proc/\(holder)/ns/user", O_RDONLY) } catch { throw namespaceError(error) }
+    }
+
+    /// Gives a namespace all ids of the one around it, whose root we are.
+    private static func pass(_ outer: UserNamespace, to holder: pid_t) throws(RootlessError) {
+        guard outer.idCount >= idsMin else {
+            throw RootlessError(
+                "the user namespace around it has \(outer.idCount) of the 65536 ids that images use; start it "
+                    + "outside of that namespace, or give the namespace more (unshare --map-auto)")
+        }
+        for (file, map) in [("uid_map", outer.users), ("gid_map", outer.groups)] {
+            let (path, text) = (
+                "/proc/\(holder)/\(file)", map.extents.map { "\($0.inside) \($0.inside) \($0.count)\n" }
+            )
+            do { try FileDescriptor.open(path, O_WRONLY).writeAll(Array(text.joined().utf8), name: path) } catch {
+                throw RootlessError("\(error); give its container the capabilities SETUID, SETGID and SETFCAP")
+            }
+        }
+    }
+
+    private static func mapSubordinateIDs(to holder: pid_t) throws(RootlessError) {
+        guard let name = getpwuid(geteuid())?.pointee.pw_name.map({ String(cString: $0) }) else {
+            throw RootlessError("user \(geteuid()) has no account, so it has no further ids; add one with `useradd`")
+        }
+        var commands: [[String]] = []
+        for (kind, own) in [("uid", geteuid()), ("gid", getegid())] {
+            let ids = SubordinateIDs(FileDescriptor.text(at: "/etc/sub\(kind)") ?? "")
+            let map = ids.map(own: Int(own), names: [name, "\(geteuid())"])
+            guard map.count >= idsMin else {
+                throw RootlessError(
+                    "files of images have many owners, and /etc/sub\(kind) gives user \(name) \(map.count - 1) of the "
+                        + "65536 ids for them; run `sudo usermod --add-subuids \(ids.freeRange) --add-subgids "
+                        + "\(ids.freeRange) \(name)`")
+            }
+            let numbers = map.extents.flatMap { ["\($0.inside)", "\($0.outside)", "\($0.count)"] }
+            commands.append([try find("new\(kind)map"), "\(holder)"] + numbers)
+        }
+        for command in commands { try run(command) }
+    }
+
+    private static func find(_ program: String) throws(RootlessError) -> String {
+        let path = (getenv("PATH").map { String(cString: $0) } ?? "") + ":/usr/bin"
+        let directories = path.split(separator: ":").filter { $0.hasPrefix("/") }
+        guard let found = ChildProcess.findProgram(program, in: directories) else {
+            throw RootlessError("there is no program `\(program)`; run `sudo apt install uidmap`")
+        }
+        return found
+    }
+
+    private static func run(_ command: [String]) throws(RootlessError) {
+        var errorOutput: [UInt8] = []
+        do throws(SystemError) {
+            let output = try Pipe()
+            let process = try ChildProcess(command, output: output.writing, errors: output.writing)
+            output.closeWriting()
+            guard process.wait() != 0 else { return }
+            errorOutput = try output.reading.readAll(bytesMax: messageBytesMax, name: command[0]) ?? []
+        } catch {
+            throw RootlessError("\(error)")
+        }
+        let message = String(decoding: errorOutput, as: UTF8.self).split(separator: "\n").first ?? "\(command[0]) failed"
+        let hasNoNewPrivileges = FileDescriptor.text(at: "/proc/self/status")?.split(separator: "\n").contains("NoNewPrivs:\t1")
+        throw RootlessError(
+            hasNoNewPrivileges == true
+                ? "\(message); this process may not start set-uid programs: remove NoNewPrivileges and what implies it "
+                    + "from its unit, or allow privilege escalation in its container"
+                : "\(message); the program has to be set-uid root, the user's group its primary one, and in a "
+                    + "container the ranges of /etc/subuid and /etc/subgid among the container's ids")
+    }
+
+    /// Names the setting that keeps user namespaces from this process.
+    private static func namespaceError(_ error: SystemError) -> RootlessError {
+        let settings = [
+            (name: "user.max_user_namespaces", bad: "0", good: "15000"),
+            (name: "kernel.unprivileged_userns_clone", bad: "0", good: "1"),
+            (name: "kernel.apparmor_restrict_unprivileged_userns", bad: "1", good: "0"),
+        ]
+        let setting = settings.first {
+            FileDescriptor.text(at: "/proc/sys/" + String($0.name.map { $0 == "." ? "/" : $0 })) == $0.bad + "\n"
+        }
+        if let setting {
+            return RootlessError("user namespaces are switched off; run `sudo sysctl \(setting.name)=\(setting.good)`")
+        }
+        return RootlessError(
+            "the system gives it no user namespace (\(error)); in a container, switch the seccomp and AppArmor "
+                + "profiles off (docs/how-to/rootless.md)")
+    }
+}

@@ -1,0 +1,22 @@
+/// Runs `operation` for at most `limit`; nil when the time was over first, and the operation was cancelled.
+package func withTimeout<Value: Sendable>(
+    _ limit: Duration, _ operation: @escaping @Sendable () async throws -> Value
+) async throws -> Value? {
+    try await withThrowingTaskGroup(of: Value?.self) { group in
+        group.addTask { try await operation() }
+        group.addTask {
+            try await Task.sleep(for: limit)
+            return nil
+        }
+        defer { group.cancelAll() }
+        return try await group.next() ?? nil
+    }
+}
+
+/// Runs `operation` for at most `limit`; throws `timeout` when the time was over first, and the operation was cancelled.
+package func withTimeout<Value: Sendable>(
+    _ limit: Duration, orThrow timeout: any Error, _ operation: @escaping @Sendable () async throws -> Value
+) async throws -> Value {
+    guard let value = try await withTimeout(limit, operation) else { throw timeout }
+    return value
+}

@@ -1,0 +1,125 @@
+internal import ClusterModel
+internal import GoFormats
+internal import LLB
+
+/// The devices that specifications on this machine name, and which of them a step gets.
+package struct CDIRegistry: Sendable {
+    private static let classAnnotation = "org.mobyproject.buildkit.device.class"
+    private static let allowAnnotation = "org.mobyproject.buildkit.device.autoallow"
+
+    /// A device as clients list it.
+    package struct Device: Sendable, Hashable {
+        /// `VENDOR/CLASS=NAME`.
+        package var name: String
+        package var annotations: [String: String]
+        /// Whether builds may use it without asking for that.
+        package var isAllowed: Bool
+        fileprivate var edits: CDIContainerEdits
+        fileprivate var file: Int
+
+        fileprivate var kind: Substring { name.prefix { $0 != "=" } }
+    }
+
+    /// Sorted by name.
+    package let devices: [Device]
+    private let files: [CDISpec]
+
+    /// Files of later directories take precedence; a name that two files of one directory have is nobody's.
+    ///
+    /// `allowed` are names and kinds of devices that every build may use.
+    init(_ directories: [[CDISpec]], allowed: Set<String>) {
+        files = directories.flatMap(\.self)
+        var found: [String: Device] = [:]
+        var index = 0
+        for directory in directories {
+            var seen: Set<String> = []
+            for file in directory {
+                for device in file.devices {
+                    var entry = Device(
+                        name: device.name, annotations: device.annotations, isAllowed: false, edits: device.edits,
+                        file: index)
+                    entry.isAllowed =
+                        allowed.contains(device.name) || allowed.contains(String(entry.kind))
+                        || GoBool.parse(device.annotations[Self.allowAnnotation] ?? "") == true
+                    found[device.name] = seen.insert(device.name).inserted ? entry : nil
+                }
+                index += 1
+            }
+        }
+        devices = found.values.sorted { $0.name < $1.name }
+    }
+
+    /// What the devices of a step change in its container.
+    ///
+    /// Optional devices that are named in `required` have to be here too, because another node may have them.
+    ///
+    /// - Throws: `deviceMissing` for one that this machine does not have, `invalid` for one that the build may not use.
+    func edits(
+        for requests: [Pb_CDIDevice], entitlements: Set<Entitlement>, required: [String] = []
+    ) throws(OperationError) -> CDIContainerEdits {
+        guard !requests.isEmpty else { return CDIContainerEdits() }
+        let grants = try DeviceGrants(entitlements)
+        var chosen: [Device] = []
+        var granted = Set(grants.names.flatMap(find).map(\.name))
+        for request in requests {
+            let name = grants.aliases[request.name] ?? request.name
+            let found = find(name)
+            guard !found.isEmpty || request.optional && !required.contains(request.name) else {
+                throw .deviceMissing("\(request.optional ? "" : "required ")device \"\(name)\" is not registered")
+            }
+            if name != request.name { granted.formUnion(found.map(\.name)) }
+            for device in found where !chosen.contains(device) { chosen.append(device) }
+        }
+        let refused = chosen.filter { !grants.hasAll && !$0.isAllowed && !granted.contains($0.name) }.map(\.name)
+        guard refused.isEmpty else {
+            let subject =
+                refused.count == 1 ? "device \(refused[0]) is" : "devices \(refused.joined(separator: ", ")) are"
+            throw .invalid(
+                "\(subject) requested by the build but not allowed; allow it with --allow device=\(refused[0])")
+        }
+        var edits = CDIContainerEdits()
+        var applied: Set<Int> = []
+        for device in chosen {
+            if applied.insert(device.file).inserted { edits.append(files[device.file].edits) }
+            edits.append(device.edits)
+        }
+        return edits
+    }
+
+    /// The devices that a name stands for: one, all (`KIND=*`) or the first (`KIND`) of a kind, or those of a class.
+    private func find(_ name: String) -> [Device] {
+        let parts = name.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
+        let ofKind = name.contains("/") ? devices.filter { $0.kind == parts[0] } : []
+        let found =
+            switch parts.count > 1 ? parts[1] : "" {
+            case "": Array(ofKind.prefix(1))
+            case "*": ofKind
+            default: ofKind.filter { $0.name == name }
+            }
+        return found.isEmpty ? devices.filter { $0.annotations[Self.classAnnotation] == name } : found
+    }
+}
+
+/// The devices that a client allows its build: `device`, `device=NAME` or `device=NAME,alias=OTHER`.
+struct DeviceGrants {
+    var hasAll = false
+    var names: [String] = []
+    /// What a build means by a name that the client gave to a device.
+    var aliases: [String: String] = [:]
+
+    init(_ entitlements: Set<Entitlement>) throws(OperationError) {
+        for entitlement in entitlements.sorted() where entitlement.isDevice {
+            let fields = entitlement.rawValue.dropFirst("device=".count).split(separator: ",").map(String.init)
+            guard let name = fields.first else {
+                hasAll = true
+                continue
+            }
+            var alias: String?
+            for field in fields.dropFirst() {
+                guard field.hasPrefix("alias=") else { throw .invalid("unknown device config key \"\(field)\"") }
+                alias = String(field.dropFirst("alias=".count))
+            }
+            if let alias { aliases[alias] = name } else { names.append(name) }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+internal import Files
+internal import Glibc
+
+/// Where specifications of devices are (Container Device Interface), and which devices every build may use.
+package struct CDISettings: Sendable, Hashable {
+    /// Most files that are read, and the bytes of the largest one.
+    private static let filesMax = 256
+    private static let fileBytesMax = 1 << 20
+
+    /// None for a node that gives no devices to steps; later ones take precedence.
+    package var directories: [String]
+    /// Names or kinds, such as `vendor.com/class=name`.
+    package var allowed: Set<String>
+
+    package static let standardDirectories = ["/etc/cdi", "/var/run/cdi", "/etc/buildkit/cdi"]
+
+    package init(directories: [String] = Self.standardDirectories, allowed: Set<String> = []) {
+        self.directories = directories
+        self.allowed = allowed
+    }
+
+    /// The files with specifications, by directory.
+    var paths: [[String]] {
+        directories.map { directory in
+            let names = (DirectoryListing.names(directory) ?? []).sorted()
+            return names.filter { $0.hasSuffix(".json") || $0.hasSuffix(".yaml") }.map { "\(directory)/\($0)" }
+        }
+    }
+
+    /// The devices there are now: drivers write their specifications while the node runs.
+    ///
+    /// What cannot be read is told to `warn` with its place, and left out.
+    package func catalog(warn: (String) -> Void = { _ in }) -> CDIRegistry {
+        var count = 0
+        let files = paths.map { paths -> [CDISpec] in
+            paths.compactMap { path in
+                count += 1
+                guard count <= Self.filesMax else { return nil }
+                do {
+                    return try CDISpec(parsing: try Self.read(path))
+                } catch {
+                    warn("the devices of \(path) are not used: \(error)")
+                    return nil
+                }
+            }
+        }
+        if count > Self.filesMax { warn("only the first \(Self.filesMax) files with devices are read") }
+        return CDIRegistry(files, allowed: allowed)
+    }
+
+    private static func read(_ path: String) throws -> String {
+        let file = try FileDescriptor.open(path, O_RDONLY | O_NONBLOCK)
+        guard let bytes = try file.readAll(bytesMax: fileBytesMax, name: path) else {
+            throw CDISpecError("it has more than \(fileBytesMax) bytes")
+        }
+        return String(decoding: bytes, as: UTF8.self)
+    }
+}

@@ -1,0 +1,234 @@
+internal import Files
+internal import Glibc
+package import Interfaces
+internal import LLB
+internal import Processes
+internal import Sockets
+internal import Synchronization
+internal import Tasks
+
+/// A container of a step's kind whose processes a client starts by hand.
+///
+/// Its mounts are there from the beginning, so that they can be read; what is written in them is thrown away. It ends with
+/// its first process.
+package final class GatewayContainer: BuildContainer {
+    /// Processes that may run at once.
+    private static let processesMax = 64
+
+    /// What there is on this machine for the container.
+    struct Parts {
+        let request: ContainerExecutor.Request
+        let mounts: StepMounts
+        let root: RootedTree
+        var cleanup: StepCleanup
+        /// Of the first process; nil before it was started.
+        var running: (run: ContainerRun, specification: OCIRuntimeSpec)?
+        var processes: [InteractiveProcess] = []
+        var count = 0
+    }
+
+    private let steps: ContainerExecutor
+    private let onRelease: @Sendable (GatewayContainer) -> Void
+    private let id: String
+    private let platform: Pb_Platform?
+    private let context: OperationContext
+    private let parts: Mutex<Parts>
+    private let cancellation: CancellationSignal
+    /// What every process lives with; nil before it was started.
+    private let first = Mutex<InteractiveProcess?>(nil)
+    /// The limit for which the container was killed.
+    private let violation = Mutex<LimitViolation?>(nil)
+    private let isReleasing = Mutex(false)
+    private let released = Promise<Void>()
+    private let connections: AsyncStream<(agentID: String, socket: FileDescriptor)>
+    private let accepted: AsyncStream<(agentID: String, socket: FileDescriptor)>.Continuation
+
+    init(
+        _ parts: sending Parts, id: String, platform: Pb_Platform?, context: OperationContext, steps: ContainerExecutor,
+        cancellation: CancellationSignal, onRelease: @escaping @Sendable (GatewayContainer) -> Void
+    ) {
+        self.cancellation = cancellation
+        self.id = id
+        self.platform = platform
+        self.context = context
+        self.steps = steps
+        self.onRelease = onRelease
+        self.parts = Mutex(parts)
+        (connections, accepted) = AsyncStream.makeStream()
+    }
+
+    /// Carries what processes say to SSH agents of the client, until the container is released.
+    package func serveAgents() async {
+        guard let session = context.session else { return }
+        await SSHForwarder.serve(connections, session: session)
+    }
+
+    // MARK: Processes
+
+    package func start(_ request: ProcessRequest) async throws -> any ContainerProcess {
+        let secrets = try await steps.variables(of: request.secrets, context)
+        // Others can join the container once that runs.
+        await first.withLock(\.self)?.waitUntilStarted()
+        let process = try await BlockingThread.run { [self] in
+            try OperationError.ofOperation { try launch(request, secrets) }
+        }
+        await process.waitUntilStarted()
+        return process
+    }
+
+    private func launch(
+        _ request: ProcessRequest, _ secrets: [(name: String, value: String)]
+    ) throws -> InteractiveProcess {
+        try parts.withLock { parts in
+            guard !isReleasing.withLock({ $0 }) else { throw OperationError.invalid("container \(id) was released") }
+            for process in parts.processes where process.hasEnded { process.join() }
+            parts.processes.removeAll(where: \.hasEnded)
+            guard parts.processes.count < Self.processesMax else {
+                throw OperationError.invalid("container \(id) runs \(Self.processesMax) processes; end some of them")
+            }
+            let meta = ProcessDefaults.complete(request, of: parts.request.op.meta, platform: platform)
+            let process = try InteractiveProcess()
+            parts.count += 1
+            let name = "process-\(parts.count)"
+            if var (run, specification) = parts.running {
+                guard first.withLock({ $0?.hasEnded == false }) else {
+                    throw OperationError.invalid("container \(id) has ended with its first process; create another one")
+                }
+                try steps.describe(meta, secrets: secrets, in: parts.root, parts.mounts, &specification)
+                specification.hasTerminal = request.hasTerminal
+                run.hiddenMounts = try HiddenMounts.paths(keeping: [])
+                try RunDirectory.write(specification.encodedProcess, to: "\(run.bundle)/\(name).json")
+                let command = ["exec", "--process", "\(run.bundle)/\(name).json"]
+                try begin(process, request, run: run, command: command, name: name, sockets: [])
+            } else {
+                var step = parts.request
+                step.op.meta = meta
+                step.op.security = request.security
+                step.environmentSecrets = secrets
+                let (run, specification) = try steps.prepareRun(
+                    step, parts.root, parts.mounts, id: id, hasTerminal: request.hasTerminal, &parts.cleanup)
+                let command = ["run", "--bundle", run.bundle]
+                // No step timeout: the container holds no slot, and ends with its build.
+                let subject = steps.limit(step, parts.mounts, &parts.cleanup, timeout: .zero)
+                try begin(
+                    process, request, run: run, command: command, name: name, sockets: parts.mounts.sockets,
+                    monitoring: subject)
+                parts.running = (run, specification)
+                first.withLock { $0 = process }
+            }
+            parts.processes.append(process)
+            return process
+        }
+    }
+
+    /// Starts the runtime for one process and carries its bytes from then on.
+    private func begin(
+        _ process: InteractiveProcess, _ request: ProcessRequest, run: ContainerRun, command: [String], name: String,
+        sockets: [SSHSocket], monitoring subject: ResourceMonitor.Subject? = nil
+    ) throws {
+        let (pidPath, log) = ("\(run.bundle)/\(name).pid", "\(run.bundle)/\(name).log")
+        var options = ["--pid-file", pidPath]
+        let ends = try ProcessStreams(request, in: run.bundle, name: name)
+        // Relative to the runtime's directory: sun_path takes 107 bytes only.
+        if ends.own.console != nil { options += ["--console-socket", ProcessStreams.consoleName(name)] }
+        let runtime = try run.launch(
+            command + options + [id], log: log, input: ends.input, output: ends.output, errors: ends.errors)
+        let (streams, cancellation, accepted) = (ends.own, cancellation, accepted)
+        let arguments = request.meta.args
+        process.run { [self] channel, started in
+            var pump = ProcessPump(
+                runtime: runtime, pidPath: pidPath, channel: channel, cancellation: cancellation,
+                cgroup: run.cgroup, sockets: sockets, accepted: { accepted.yield((agentID: $0, socket: $1)) },
+                started: started, streams: streams)
+            if run.sharesPIDNamespace { pump.background = BackgroundProcesses(pidPath: pidPath) }
+            guard let subject else { return pump.run() }
+            let monitor = ResourceMonitor(subject)
+            pump.monitor = monitor
+            let code = pump.run()
+            if !cancellation.isRaised { monitor.finish(code: code, hasFailed: code != 0) }
+            if monitor.violation != nil { subject.cgroup.killAll() }
+            monitor.cleanUpCacheMounts()
+            violation.withLock { $0 = monitor.violation }
+            return code
+        } meaning: { [self] code in
+            if let limit = violation.withLock({ $0 }) { return .killed(limit.description) }
+            if cancellation.isRaised { return .released }
+            guard code != 0, let reason = ContainerRun.runtimeError(in: log) else { return .exited(code) }
+            return .notStarted(OperationError.notStarted(arguments: arguments, reason: reason).description)
+        }
+    }
+
+    // MARK: Files
+
+    package func readFile(_ path: String, ofMount index: Int, range: Range<Int64>?) async throws -> [UInt8] {
+        try await reading(index) { try $0.readFile(path, range: range) }
+    }
+
+    package func stat(_ path: String, ofMount index: Int) async throws -> FileStat {
+        try await reading(index) { try $0.stat(path) }
+    }
+
+    package func readDirectory(_ path: String, ofMount index: Int, pattern: String?) async throws -> [FileStat] {
+        try await reading(index) { try $0.list(path, pattern: pattern) }
+    }
+
+    private func reading<Value: Sendable>(
+        _ index: Int, _ body: @escaping @Sendable (ContainerFiles) throws -> Value
+    ) async throws -> Value {
+        try await BlockingThread.run { [self] in
+            let tree = try parts.withLock { parts -> RootedTree in
+                guard !isReleasing.withLock({ $0 }) else { throw BuildError("container \(id) was released") }
+                let mounts = parts.request.op.mounts
+                guard mounts.indices.contains(index) else {
+                    throw BuildError("mount index \(index) is out of bounds (\(mounts.count) available)")
+                }
+                guard let tree = parts.mounts.tree(at: mounts[index].dest) else {
+                    throw BuildError("mount \(mounts[index].dest) has no files to read; read it with a process")
+                }
+                return tree
+            }
+            return try body(ContainerFiles(tree: tree))
+        }
+    }
+
+    // MARK: The end
+
+    package func release() async throws {
+        let isFirst = isReleasing.withLock { isReleasing in
+            defer { isReleasing = true }
+            return !isReleasing
+        }
+        guard isFirst else {
+            _ = try? await released.value
+            return
+        }
+        cancellation.raise()
+        let end = await tearDown()
+        accepted.finish()
+        onRelease(self)
+        released.fulfil(())
+        switch end {
+        case nil, .exited(0): break
+        case .released: throw CancellationError()
+        case .exited(let code): throw BuildError("exit code: \(code)", exitCode: code)
+        case .notStarted(let reason), .killed(let reason): throw BuildError(reason)
+        }
+    }
+
+    /// Waits for the processes, which are being killed, and takes everything away; gives the end of the first one.
+    ///
+    /// On a thread, so that a cancelled caller waits too. A start under way has the lock, and its process is in the list
+    /// afterwards.
+    private func tearDown() async -> ProcessEnd? {
+        try? await BlockingThread.run { [self] in
+            parts.withLock { parts in
+                for process in parts.processes { process.join() }
+                parts.running?.run.cleanUp()
+                parts.mounts.release()
+                parts.cleanup.end()
+                steps.releaseCaches(of: parts.request)
+                return first.withLock { $0?.knownEnd }
+            }
+        }
+    }
+}

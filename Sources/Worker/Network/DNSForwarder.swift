@@ -1,0 +1,130 @@
+internal import Files
+internal import Glibc
+internal import Isolation
+internal import Processes
+internal import Sockets
+internal import Tasks
+
+/// Passes questions for names on to a resolver that only the node reaches, such as systemd-resolved at 127.0.0.53.
+///
+/// The node's resolver knows more than the servers behind it: which of them a VPN wants to be asked for which names.
+final class DNSForwarder: Sendable {
+    private static let port = "53"
+
+    /// Where it answers, over UDP and TCP.
+    let address: String
+    private let signal: CancellationSignal
+    private let thread: BlockingThread.Pending<Void>
+
+    init(at address: String, in network: NetworkNamespace, server: String) throws {
+        self.address = address
+        let signal = try CancellationSignal()
+        self.signal = signal
+        let listeners = try network.run {
+            try [SOCK_DGRAM, SOCK_STREAM].map { try NetworkSocket.open(address, Self.port, $0, .bind) }
+        }
+        guard listen(listeners[1].number, 16) == 0 else { throw SystemError("listen", code: errno) }
+        thread = BlockingThread.begin {
+            var exchange = Exchange(server: server, datagrams: listeners[0], connections: listeners[1])
+            exchange.run(until: signal)
+        }
+    }
+
+    func stop() {
+        signal.raise()
+        thread.wait()
+    }
+
+    /// The questions under way; lives on the relay's thread.
+    private struct Exchange {
+        /// Who asks: by a datagram from an address, or by a connection.
+        enum Requester {
+            case address(sockaddr_in)
+            case connection(FileDescriptor)
+        }
+
+        struct Query {
+            var requester: Requester
+            var server: FileDescriptor
+            var end: ContinuousClock.Instant
+        }
+
+        /// More questions at once than that push the oldest out.
+        private static let queriesMax = 256
+        /// Longer than a client waits (RES_TIMEOUT, 5 s).
+        private static let queryTimeout = Duration.seconds(10)
+        private static let messageBytesMax = 65_537
+
+        let server: String
+        let datagrams: FileDescriptor
+        let connections: FileDescriptor
+        var queries: [Query] = []
+        var buffer = [UInt8](repeating: 0, count: messageBytesMax)
+
+        mutating func run(until signal: CancellationSignal) {
+            while true {
+                var sources = [signal.descriptor, datagrams.number, connections.number]
+                for query in queries {
+                    sources.append(query.server.number)
+                    if case .connection(let socket) = query.requester { sources.append(socket.number) }
+                }
+                var requests = sources.map { pollfd(fd: $0, events: Int16(POLLIN), revents: 0) }
+                if poll(&requests, nfds_t(requests.count), queries.isEmpty ? -1 : 1_000) < 0 { continue }
+                let ready = Set(requests.filter { $0.revents != 0 }.map(\.fd))
+                if ready.contains(signal.descriptor) { return }
+                let now = ContinuousClock.now
+                queries = queries.filter { $0.end > now && isOpen($0, ready) }
+                if ready.contains(datagrams.number) { takeDatagram(now) }
+                if ready.contains(connections.number) { takeConnection(now) }
+                if queries.count > Self.queriesMax { queries.removeFirst() }
+            }
+        }
+
+        /// Passes on what has come for a question; false when it is over.
+        private mutating func isOpen(_ query: Query, _ ready: Set<Int32>) -> Bool {
+            switch query.requester {
+            case .address(var requester):
+                guard ready.contains(query.server.number) else { return true }
+                let count = recv(query.server.number, &buffer, buffer.count, 0)
+                guard count > 0 else { return false }
+                _ = withUnsafePointer(to: &requester) { pointer in
+                    pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                        sendto(datagrams.number, buffer, count, 0, $0, socklen_t(MemoryLayout<sockaddr_in>.size))
+                    }
+                }
+                return false
+            case .connection(let requester):
+                for (from, to) in [(requester, query.server), (query.server, requester)]
+                where ready.contains(from.number) {
+                    let count = recv(from.number, &buffer, buffer.count, 0)
+                    guard count > 0, send(to.number, buffer, count, Int32(MSG_NOSIGNAL)) == count else {
+                        return false
+                    }
+                }
+                return true
+            }
+        }
+
+        private mutating func takeDatagram(_ now: ContinuousClock.Instant) {
+            var requester = sockaddr_in()
+            var length = socklen_t(MemoryLayout<sockaddr_in>.size)
+            let count = withUnsafeMutablePointer(to: &requester) { pointer in
+                pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                    recvfrom(datagrams.number, &buffer, buffer.count, 0, $0, &length)
+                }
+            }
+            guard count > 0, let server = try? NetworkSocket.open(server, port, SOCK_DGRAM, .connect),
+                send(server.number, buffer, count, 0) == count
+            else { return }
+            queries.append(Query(requester: .address(requester), server: server, end: now + Self.queryTimeout))
+        }
+
+        private mutating func takeConnection(_ now: ContinuousClock.Instant) {
+            guard let number = try? acceptSocket(on: connections.number) else { return }
+            let requester = FileDescriptor(number)
+            _ = fcntl(number, F_SETFL, O_NONBLOCK)
+            guard let server = try? NetworkSocket.open(server, port, SOCK_STREAM, .connect) else { return }
+            queries.append(Query(requester: .connection(requester), server: server, end: now + Self.queryTimeout))
+        }
+    }
+}

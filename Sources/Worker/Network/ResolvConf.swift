@@ -1,0 +1,50 @@
+internal import Files
+internal import Glibc
+internal import OCI
+
+/// `/etc/resolv.conf`, as far as steps need it changed (resolv.conf(5)).
+package struct ResolvConf {
+    private static let path = "/etc/resolv.conf"
+
+    let text: String
+
+    package init(_ text: String) { self.text = text }
+
+    static var ofHost: ResolvConf { ResolvConf(FileDescriptor.text(at: path) ?? "") }
+
+    package var nameServers: [String] { text.lines.compactMap(Self.nameServer) }
+
+    /// The file with the name servers, search domains and options of `settings` in place of its own.
+    package func overridden(by settings: DNSSettings) -> ResolvConf {
+        guard settings != DNSSettings() else { return self }
+        var lines = text.split(whereSeparator: \.isNewline).map(String.init)
+        func replace(_ keywords: [Substring], with values: [String]) {
+            guard values.contains(where: { !$0.isEmpty }) else { return }
+            lines.removeAll { keywords.contains($0.split(whereSeparator: \.isWhitespace).first ?? "") }
+            lines += values.map { "\(keywords[0]) \($0)" }
+        }
+        replace(["nameserver"], with: settings.nameServers)
+        replace(["search", "domain"], with: [settings.searchDomains.joined(separator: " ")])
+        replace(["options"], with: [settings.options.joined(separator: " ")])
+        return ResolvConf(lines.joined(separator: "\n") + "\n")
+    }
+
+    /// The file with another address for each server that only this machine reaches; nil leaves a server out.
+    package func replacingLocalServers(_ replace: (String) throws -> String?) rethrows -> String {
+        try text.lines.compactMap { line in
+            guard let server = Self.nameServer(line), Self.isLocal(server) else { return String(line) }
+            return try replace(server).map { "nameserver \($0)" }
+        }.joined(separator: "\n")
+    }
+
+    private static func nameServer(_ line: Substring) -> String? {
+        let words = line.split(whereSeparator: \.isWhitespace)
+        return words.count > 1 && words[0] == "nameserver" ? String(words[1]) : nil
+    }
+
+    /// Loopback addresses, and those that mean something on one interface only.
+    private static func isLocal(_ server: String) -> Bool {
+        server.hasPrefix("127.") || server == "::1" || server == "0.0.0.0" || server == "::"
+            || server.lowercased().hasPrefix("fe80:")
+    }
+}

@@ -1,0 +1,66 @@
+internal import Files
+internal import Glibc
+internal import LLB
+
+/// The control group of version 2 that a rootless node may divide, as systemd gives one with `Delegate=yes`.
+///
+/// The node moves into `node` below it, because a group with processes hands no controllers down; steps run in `steps`.
+enum DelegatedCgroup {
+    /// The group around all steps; nil where the node has none of its own.
+    static let steps: String? = {
+        let lines = (FileDescriptor.text(at: "/proc/self/cgroup") ?? "").split(separator: "\n")
+        guard UserNamespace.current != nil, Cgroup.isUnified,
+            let own = lines.first(where: { $0.hasPrefix("0::") })?.dropFirst(3)
+        else { return nil }
+        let path = own == "/" ? "" : String(own)
+        let directory = Cgroup.root + path
+        let members = (FileDescriptor.text(at: directory + "/cgroup.procs") ?? "").split(separator: "\n")
+        // With others in it, such as a shell, the group is theirs as well.
+        guard members.contains("\(getpid())"), members.allSatisfy(isOurs),
+            ["/node", "/steps"].allSatisfy({ mkdir(directory + $0, 0o755) == 0 || errno == EEXIST }),
+            StepCgroup.write(members.map(String.init), to: directory + "/node/cgroup.procs")
+        else { return nil }
+        for group in [directory, directory + "/steps"] {
+            for controller in ["memory", "cpu", "cpuset", "pids"] {
+                _ = StepCgroup.write(["+" + controller], to: group + "/cgroup.subtree_control")
+            }
+        }
+        return path + "/steps"
+    }()
+
+    /// Whether a process is in the node's user namespace, as its guard is.
+    private static func isOurs(_ pid: Substring) -> Bool {
+        guard let own = stat.of("/proc/self/ns/user", followingLinks: true) else { return false }
+        return own.st_ino == stat.of("/proc/\(pid)/ns/user", followingLinks: true)?.st_ino
+    }
+
+    /// Makes the group of a step; the place has none where the node has none, or the step asks for another parent.
+    static func create(_ cgroup: Cgroup) -> StepCgroup {
+        let directory = Cgroup.root + cgroup.path
+        guard contains(cgroup), mkdir(directory, 0o755) == 0 || errno == EEXIST else { return StepCgroup() }
+        return StepCgroup(group: try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY))
+    }
+
+    static func contains(_ cgroup: Cgroup) -> Bool { steps.map { cgroup.path.hasPrefix($0 + "/") } ?? false }
+
+    /// The files of a group that set these limits, with their values (cgroup-v2.rst).
+    static func settings(for resources: Pb_LinuxResources) -> [(file: String, value: String)] {
+        func limit(_ number: Int64) -> String { number > 0 ? "\(number)" : "max" }
+        var settings: [(file: String, value: String)] = []
+        if resources.memory != 0 { settings.append(("memory.max", limit(resources.memory))) }
+        if resources.memorySwap != 0 {
+            // Builds give the sum of memory and swap.
+            let swap = resources.memorySwap < 0 ? "max" : "\(resources.memorySwap - max(0, resources.memory))"
+            settings.append(("memory.swap.max", swap))
+        }
+        // The step's weight follows when it starts; this one shows that there is a controller for it.
+        if resources.cpuShares != 0 { settings.append(("cpu.weight", "100")) }
+        if resources.cpuQuota != 0 || resources.cpuPeriod != 0 {
+            let period = resources.cpuPeriod == 0 ? "" : " \(resources.cpuPeriod)"
+            settings.append(("cpu.max", limit(resources.cpuQuota) + period))
+        }
+        if !resources.cpusetCpus.isEmpty { settings.append(("cpuset.cpus", resources.cpusetCpus)) }
+        if !resources.cpusetMems.isEmpty { settings.append(("cpuset.mems", resources.cpusetMems)) }
+        return settings
+    }
+}

@@ -1,0 +1,185 @@
+internal import Files
+internal import GoFormats
+internal import Isolation
+internal import LLB
+
+/// What a container is: the source of the runtime's `config.json` (OCI runtime spec 1.0.2).
+struct OCIRuntimeSpec {
+    struct Mount {
+        var destination: String
+        var type: String
+        var source: String
+        var options: [String]
+    }
+
+    var rootPath: String
+    var isRootReadOnly: Bool
+    var arguments: [String]
+    var environment: [String]
+    var directory: String
+    var user: StepUser
+    var hostname: String
+    var mounts: [Mount]
+    var ulimits: [Pb_Ulimit]
+    var resources: Pb_LinuxResources?
+    var cgroup: String
+    var isInsecure: Bool
+    var forbidsNewPrivileges: Bool
+    /// Uses the node's PID namespace and `/proc`.
+    ///
+    /// The kernel refuses a new `/proc` where the node's own has masked paths.
+    var sharesPIDNamespace = false
+    var network = NetworkPool.Connection.none(reason: nil)
+    /// Whether the process gets a terminal, which the runtime gives to whoever listens for it.
+    var hasTerminal = false
+    /// Nodes besides those that every container has, and what may be done with them.
+    var devices: [(device: HostDevice, access: String)] = []
+    var hooks: [CDIContainerEdits.Hook] = []
+
+    /// Docker's default capabilities.
+    static let defaultCapabilities = [
+        "CAP_AUDIT_WRITE", "CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_MKNOD",
+        "CAP_NET_BIND_SERVICE", "CAP_NET_RAW", "CAP_SETFCAP", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID",
+        "CAP_SYS_CHROOT",
+    ]
+
+    /// The maximum: when memory runs out, the kernel kills steps before the node and other programs.
+    private static let oomScoreAdjustment: Int64 = 1_000
+
+    private static let maskedPaths = [
+        "/proc/acpi", "/proc/asound", "/proc/interrupts", "/proc/kcore", "/proc/keys", "/proc/latency_stats",
+        "/proc/sched_debug", "/proc/scsi", "/proc/timer_list", "/proc/timer_stats", "/sys/devices/virtual/powercap",
+        "/sys/firmware",
+    ]
+
+    private static let readOnlyPaths = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
+
+    var encoded: [UInt8] {
+        let program = isInsecure ? nil : SeccompFilter.encodedProgram
+        let hooksByTime = CDIContainerEdits.hookNames.compactMap { time -> JSONValue.Member? in
+            let hooks = hooks.filter { $0.time == time }
+            return hooks.isEmpty ? nil : JSONValue.Member(time, .array(hooks.map(Self.json)))
+        }
+        return JSONValue([
+            "ociVersion": "1.0.2", "process": process, "root": JSONValue(["path": rootPath, "readonly": isRootReadOnly]),
+            "hostname": hostname, "mounts": (systemMounts + mounts).map(Self.json), "linux": linux,
+            "annotations": program.map { JSONValue([SeccompFilter.annotation: $0]) },
+            "hooks": hooks.isEmpty ? nil : JSONValue.object(hooksByTime),
+        ]).compact
+    }
+
+    /// The process alone, as `exec` takes it for a further one in a container.
+    var encodedProcess: [UInt8] { process.compact }
+
+    private var process: JSONValue {
+        let capabilities = isInsecure ? Capabilities.ofThisProcess : Self.defaultCapabilities
+        let groups = user.supplementaryGroups.isEmpty ? nil : user.supplementaryGroups
+        return JSONValue([
+            "terminal": hasTerminal, "user": JSONValue(["uid": user.uid, "gid": user.gid, "additionalGids": groups]),
+            "args": arguments, "env": environment, "cwd": directory,
+            "capabilities": JSONValue(["bounding": capabilities, "effective": capabilities, "permitted": capabilities]),
+            "rlimits": ulimits.map(Self.json), "oomScoreAdj": Self.oomScoreAdjustment,
+            "noNewPrivileges": forbidsNewPrivileges && !isInsecure,
+        ])
+    }
+
+    private var systemMounts: [Mount] {
+        let access = isInsecure ? "rw" : "ro"
+        return [
+            sharesPIDNamespace
+                ? Mount(destination: "/proc", type: "bind", source: "/proc", options: ["rbind"])
+                : Mount(destination: "/proc", type: "proc", source: "proc", options: ["nosuid", "noexec", "nodev"]),
+            Mount(
+                destination: "/dev", type: "tmpfs", source: "tmpfs",
+                options: ["nosuid", "strictatime", "mode=755", "size=65536k"]),
+            Mount(
+                destination: "/dev/pts", type: "devpts", source: "devpts",
+                options: ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]),
+            Mount(
+                destination: "/dev/shm", type: "tmpfs", source: "shm",
+                options: ["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"]),
+            Mount(
+                destination: "/dev/mqueue", type: "mqueue", source: "mqueue", options: ["nosuid", "noexec", "nodev"]),
+            Mount(destination: "/sys", type: "sysfs", source: "sysfs", options: ["nosuid", "noexec", "nodev", access]),
+            Mount(
+                destination: "/sys/fs/cgroup", type: "cgroup", source: "cgroup",
+                options: ["nosuid", "noexec", "nodev", "relatime", access]),
+        ]
+    }
+
+    private var linux: JSONValue {
+        let kinds = (sharesPIDNamespace ? [] : ["pid"]) + ["ipc", "uts", "mount", "cgroup"]
+        var namespaces = kinds.map { JSONValue(["type": $0]) }
+        switch network {
+        case .host: break
+        case .none: namespaces.append(JSONValue(["type": "network"]))
+        case .own(let network, _): namespaces.append(JSONValue(["type": "network", "path": network.path]))
+        }
+        // A rootless node applies limits itself, and the kernel already denies its steps access to devices.
+        let cgroup = JSONValue(UserNamespace.current == nil ? ["cgroupsPath": cgroup, "resources": limits] : [:])
+        let own = Set(devices.map(\.device.path))
+        let nodes = (isInsecure ? HostDevice.all().filter { !own.contains($0.path) } : []) + devices.map(\.device)
+        let sandbox = JSONValue([
+            "seccomp": SeccompProfile.specification, "maskedPaths": Self.maskedPaths, "readonlyPaths": Self.readOnlyPaths,
+        ])
+        return JSONValue(["namespaces": namespaces]) + cgroup + JSONValue(omittingEmpty: ["devices": nodes.map(Self.json)])
+            + (isInsecure ? JSONValue([:]) : sandbox)
+    }
+
+    private var limits: JSONValue {
+        let rules = Self.devices + devices.filter { "bc".contains($0.device.type) }.map(Self.rule)
+        let memory = JSONValue(omittingEmpty: ["limit": resources?.memory, "swap": resources?.memorySwap])
+        let cpu = JSONValue(omittingEmpty: [
+            "shares": resources?.cpuShares, "period": resources?.cpuPeriod, "quota": resources?.cpuQuota,
+            "cpus": resources?.cpusetCpus, "mems": resources?.cpusetMems,
+        ])
+        return JSONValue([
+            "devices": isInsecure ? [Self.allDevices] : rules, "memory": memory.members.isEmpty ? nil : memory,
+            "cpu": cpu.members.isEmpty ? nil : cpu,
+        ])
+    }
+
+    private static let allDevices = JSONValue(["allow": true, "access": "rwm"])
+
+    private static let devices: [JSONValue] =
+        [JSONValue(["allow": false, "access": "rwm"])]
+        + DeviceRule.ofSteps.map { rule in
+            JSONValue([
+                "allow": true, "type": rule.type.rawValue, "major": rule.major, "minor": rule.minor, "access": rule.access,
+            ])
+        }
+
+    private static func rule(_ entry: (device: HostDevice, access: String)) -> JSONValue {
+        JSONValue([
+            "allow": true, "type": entry.device.type, "major": entry.device.major,
+            "minor": entry.device.minor, "access": entry.access,
+        ])
+    }
+
+    private static func json(_ hook: CDIContainerEdits.Hook) -> JSONValue {
+        JSONValue(omittingEmpty: ["path": hook.path, "args": hook.arguments, "env": hook.environment])
+            + JSONValue(["timeout": hook.timeout])
+    }
+
+    private static func json(_ mount: Mount) -> JSONValue {
+        JSONValue([
+            "destination": mount.destination, "type": mount.type, "source": mount.source,
+            "options": mount.options,
+        ])
+    }
+
+    private static func json(_ device: HostDevice) -> JSONValue {
+        JSONValue([
+            "path": device.path, "type": device.type, "major": device.major,
+            "minor": device.minor, "fileMode": device.mode, "uid": device.uid,
+            "gid": device.gid,
+        ])
+    }
+
+    private static func json(_ limit: Pb_Ulimit) -> JSONValue {
+        JSONValue([
+            "type": "RLIMIT_" + limit.name.uppercased(), "hard": limit.hard,
+            "soft": limit.soft,
+        ])
+    }
+}

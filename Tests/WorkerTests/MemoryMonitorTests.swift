@@ -1,0 +1,66 @@
+import Testing
+
+@testable import Worker
+
+/// Both versions of control groups by their files: a machine has only one.
+struct MemoryMonitorTests {
+    private static let cgroup = Cgroup(path: "/node/step-1")
+
+    /// The sum of a step whose group has the files `during` at one look, and `after` at its end.
+    private func use(
+        isUnified: Bool, isNested: Bool = false, limit: Int64? = nil, code: Int32 = 137,
+        during: [String: String] = [:], after: [String: String]
+    ) -> MemoryUsage {
+        let directory = "/sys/fs/cgroup\(isUnified ? "" : "/memory")/node/step-1/"
+        var files = during
+        let gauge = MemoryMonitor(Self.cgroup, isUnified: isUnified, isNested: isNested, limitBytes: limit) {
+            files[$0.replacing(directory, with: "")]
+        }
+        gauge.sample()
+        files = after
+        return gauge.finish(code: code)
+    }
+
+    @Test func `pages of files are no part of a peak`() {
+        let written = use(
+            isUnified: true, during: ["memory.stat": "anon 30\nfile 910\nshmem 10\n"], after: ["memory.peak": "935\n"])
+        let brief = use(
+            isUnified: false,
+            after: ["memory.stat": "total_cache 100\ntotal_rss 0\n", "memory.max_usage_in_bytes": "700\n"])
+        #expect([written, brief] == [MemoryUsage(peakBytes: 40), MemoryUsage(peakBytes: 600)])
+    }
+
+    @Test func `a shortage is told from a step's own limit, and from a kill of another kind`() {
+        let (none, one) = (["/proc/vmstat": "oom_kill 7\n"], ["/proc/vmstat": "oom_kill 8\n"])
+        func peak(_ bytes: Int) -> [String: String] { one.merging(["memory.max_usage_in_bytes": "\(bytes)\n"]) { $1 } }
+        let counted = ["memory.events": "oom 0\noom_kill 0\n"].merging(none) { $1 }
+        let uses = [
+            use(isUnified: true, code: 1, after: ["memory.events": "max 0\noom 0\noom_kill 1\n"]),
+            use(isUnified: true, isNested: true, limit: 800, after: ["memory.events": "max 9\noom 0\noom_kill 1\n"]),
+            use(isUnified: true, isNested: true, limit: 800, after: ["memory.events": "max 9\noom 1\noom_kill 1\n"]),
+            use(isUnified: true, during: counted, after: counted.merging(one) { $1 }),
+            use(isUnified: false, code: 1, after: ["memory.oom_control": "oom_kill_disable 0\noom_kill 2\n"]),
+            use(isUnified: false, isNested: true, limit: 800, during: none, after: peak(300)),
+            use(isUnified: false, isNested: true, limit: 800, during: none, after: peak(800)),
+            use(isUnified: false, isNested: true, limit: 800, during: one, after: peak(300)),
+        ]
+        let expected: [MemoryUsage.OOMKill?] = [.nodeOutOfMemory, .nodeOutOfMemory, .ownLimit, nil, .nodeOutOfMemory, .nodeOutOfMemory, .ownLimit, nil]
+        #expect(uses.map(\.kill) == expected)
+    }
+
+    @Test func `version 2 hands controllers down, unless a group has processes`() {
+        var written: [String] = []
+        func write(_ text: String, _ file: String) -> Bool {
+            written.append(text + " " + file.dropFirst(Cgroup.root.count))
+            return !file.contains("/node/cgroup")
+        }
+        Self.cgroup.enableControllers(write)
+        Self.cgroup.setCPUWeight(3, shares: 0, isUnified: true, write)
+        let expected = [
+            "+memory /cgroup.subtree_control", "+cpu /cgroup.subtree_control", "+pids /cgroup.subtree_control",
+            "+memory /node/cgroup.subtree_control",
+            "300 /node/step-1/cpu.weight",
+        ]
+        #expect(written == expected)
+    }
+}
