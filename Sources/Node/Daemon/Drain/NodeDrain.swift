@@ -32,9 +32,9 @@ final class NodeDrain: Sendable {
     /// How far the last drain has come, for the live page.
     var lastWords: String? { words.withLock(\.self) }
 
-    init(_ settings: NodeParameters, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
+    init(_ settings: NodeConfiguration, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
     {
-        (name, limit) = (settings.name, settings.drainLimit)
+        (name, limit) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
         self.peers = peers
         self.executing = executing
@@ -214,12 +214,27 @@ extension Node {
 
     /// Drains the node for good, within its own limit, and logs how that goes; ends at once when the task is cancelled.
     package func drainBeforeStop() async {
-        guard settings.drainLimit > .zero else { return }
+        guard settings.cluster.drainTimeout > .zero else { return }
         let last = Mutex("")
         try? await server.drains.own.run(within: nil, beforeStop: true) { [logger] news in
             guard last.withLock({ exchange(&$0, with: news.text) }) != news.text else { return }
             let hint = news.state == .underWay ? "; a second signal stops it at once" : ""
             logger.notice("\(news.text)\(hint)")
         }
+    }
+}
+
+/// The steps and pushes that other nodes have this node do: a drain waits for them.
+final class WorkForPeers: Sendable {
+    private let calls = Mutex(0)
+
+    var count: Int { calls.withLock { $0 } }
+
+    /// Counts the call, if it is such work, while `body` serves it.
+    func during(_ service: PeerService, _ body: () async throws -> Void) async throws {
+        guard service.delaysDrain else { return try await body() }
+        calls.withLock { $0 += 1 }
+        defer { calls.withLock { $0 -= 1 } }
+        try await body()
     }
 }
