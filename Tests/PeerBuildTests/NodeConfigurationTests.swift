@@ -308,7 +308,7 @@ internal import Worker
         let earlier = try ConfigurationFile.parse("cdi.autoAllowed = ['a/b']", path: "earlier")
         let later = try ConfigurationFile.parse("cdi.specDirs = ['/d']", path: "later")
         let devices = try LoadedConfiguration(later.overriding(earlier), hostName: "h").configuration.devices
-        #expect(devices == DeviceSettings(directories: ["/d"]))
+        #expect(devices == CDISettings(directories: ["/d"]))
     }
 
     @Test func `status in JSON has the fields of the contract, and the node's counters`() throws {

@@ -36,7 +36,7 @@ package struct NodeConfiguration: Sendable {
     package var frontends = FrontendRestrictions()
     package var httpLimits = HTTPLimits()
     package var dns = DNSSettings()
-    package var devices = DeviceSettings()
+    package var devices = CDISettings()
     /// The `[registry."HOST"]` tables, by host.
     package var registries: [String: RegistryHostConfiguration] = [:]
     package var process = ProcessValues()
@@ -237,7 +237,7 @@ package struct NodeConfiguration: Sendable {
         package var forbidsNewPrivileges = false
         package var sharesPIDNamespace = false
         package var networkMode = StepNetworkMode.automatic
-        package var networkRange: AddressBlock?
+        package var networkRange: IPv4Subnet?
         package var requiresProxyNetwork = false
         package var disablesDevices = false
 
@@ -373,19 +373,19 @@ package struct NodeConfiguration: Sendable {
 
     private static let httpClientSettings: [NodeSetting] = [
         Setting(
-            \.httpLimits.connect, .duration(min: .milliseconds(1)), .file, key: "http-client.connect-timeout",
+            \.httpLimits.connectTimeout, .duration(min: .milliseconds(1)), .file, key: "http-client.connect-timeout",
             help: "Timeout of the DNS lookup, TCP connection and TLS handshake"),
         Setting(
-            \.httpLimits.answer, .duration(min: .milliseconds(1)), .file, key: "http-client.response-timeout",
+            \.httpLimits.responseTimeout, .duration(min: .milliseconds(1)), .file, key: "http-client.response-timeout",
             help: "Maximum time from a request to the first byte of the response"),
         Setting(
-            \.httpLimits.silence, .duration(min: .milliseconds(1)), .file, key: "http-client.idle-timeout",
+            \.httpLimits.idleTimeout, .duration(min: .milliseconds(1)), .file, key: "http-client.idle-timeout",
             help: "Maximum time without data while a body is sent or received"),
         Setting(
-            \.httpLimits.blob, .duration(min: .milliseconds(1)), .file, key: "http-client.blob-timeout",
+            \.httpLimits.blobTimeout, .duration(min: .milliseconds(1)), .file, key: "http-client.blob-timeout",
             help: "Replaces the response and idle timeouts of a blob transfer until the response body starts"),
         Setting(
-            \.httpLimits.retry, .duration(), .file, key: "http-client.retry-timeout",
+            \.httpLimits.retryTimeout, .duration(), .file, key: "http-client.retry-timeout",
             help: "Maximum total backoff between the attempts of one request, or 0 to disable retries"),
     ]
 

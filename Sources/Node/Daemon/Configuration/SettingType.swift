@@ -204,11 +204,11 @@ extension SettingType<HTTPAddress> {
     }
 }
 
-extension SettingType<AddressBlock> {
+extension SettingType<IPv4Subnet> {
     static var subnet: Self {
         let lengths = 8...StepNetworkSettings.rangePrefixLengthMax
         return .scalar("cidr", "an IPv4 subnet from /8 to /\(lengths.upperBound), such as 10.112.0.0/20") { text in
-            AddressBlock(text).flatMap { lengths.contains($0.prefixLength) ? $0 : nil }
+            IPv4Subnet(text).flatMap { lengths.contains($0.prefixLength) ? $0 : nil }
         }
     }
 }

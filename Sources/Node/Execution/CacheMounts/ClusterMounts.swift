@@ -263,7 +263,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     /// Serves one stream of the service `mounts`; `isDraining` tells whether this node may leave.
     package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
-        let request = try await withTimeLimit(MountPeers.idleTimeout) { try await MountPeers.receive(on: stream) }
+        let request = try await withTimeout(MountPeers.idleTimeout) { try await MountPeers.receive(on: stream) }
         guard let bytes = request ?? nil else { throw PeerCallError.ended }
         let (key, message) = try MountMessage.decode(bytes)
         var refusal = ""
@@ -285,7 +285,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
             }
             let found = snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held)
             try await stream.send(MountMessage.snapshot(found).encoded(about: key))
-            _ = try? await withTimeLimit(MountPeers.workTimeout) { try await MountPeers.receive(on: stream) }
+            _ = try? await withTimeout(MountPeers.workTimeout) { try await MountPeers.receive(on: stream) }
             return await stream.finish()
         case .verify(let layer):
             try await working(on: stream, about: key) {
@@ -324,7 +324,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
                 end.fulfil(true)
             } catch { end.fail(error) }
         }
-        while try await withTimeLimit(MountPeers.idleTimeout / 10, { try await end.value }) == nil {
+        while try await withTimeout(MountPeers.idleTimeout / 10, { try await end.value }) == nil {
             try await stream.send(MountMessage.working.encoded(about: key))
         }
     }
