@@ -95,127 +95,154 @@ let package = Package(
         target("Files", in: "Sources/System", ["CLinux"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
         target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
+        target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
+        target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
         target("Tasks", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", []),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
 
         // Values and formats.
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
+        target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies"]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
-        target("OCI", in: "Sources/Model", ["COpenSSL"], settings: core),
+        target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
-        target("SourcePolicies", in: "Sources/Model", ["LLB"]),
+        target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB"]),
 
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
-        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "COpenSSL", "CSodium"]),
+        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "COpenSSL", "CSodium"]),
         target(
             "Wire", in: "Sources/Transport",
-            ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", logging]),
+            ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", deque, logging]),
 
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Gossip", ["ClusterModel"], settings: core),
-        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "SourcePolicies", protobuf]),
+        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver"]),
+        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
 
         // Containers and file operations.
         target(
             "Worker",
             [
-                "Archive", "CLinux", "ClusterModel", "CSeccomp", "Files", "Interfaces", "LLB", "OCI", "PathPatterns",
-                "Processes", "Snapshots", "Tasks", "Transfer",
+                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "Interfaces", "Isolation", "LLB",
+                "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks", "Transfer",
             ]),
 
         // Storage.
-        target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "OCI", "Transfer"]),
-        target("ContentStore", in: "Sources/Storage", ["CDeflate", "CLinux", "Files", "OCI", "Tasks"]),
-        target("ImageDiff", in: "Sources/Storage", ["Archive", "OCI", "Registry", "Transfer"]),
+        target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "Files", "OCI", "Transfer"]),
+        target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
+        target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
         target("Registry", in: "Sources/Storage", ["HTTP", "Interfaces", "OCI", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
-            ["Archive", "CLinux", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
+            ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
 
         // Frontends, sources and exporters.
-        target("DockerfileFrontend", in: "Sources/Frontend", ["LLB", "OCI", "PathPatterns"]),
+        target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns"]),
         target(
             "GitSource", in: "Sources/Source",
             ["ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Processes", "Signatures", "Snapshots", "Tasks"]),
         target(
-            "Images", in: "Sources/Source",
+            "ImageSource", in: "Sources/Source",
             [
-                "Archive", "CDeflate", "CLinux", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "HTTP",
-                "Interfaces", "OCI", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
+                "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI", "Registry",
+                "Signatures", "Snapshots", "Tasks", "Telemetry",
             ]),
-        target("Provenance", in: "Sources/Exporter", ["LLB", "OCI", protobuf]),
+        target(
+            "Exporters", in: "Sources/Exporter",
+            [
+                "Archive", "CDeflate", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "GoFormats",
+                "ImageSource", "Interfaces", "OCI", "Registry", "Snapshots", "Tasks", "Telemetry", "Transfer",
+            ]),
+        target("Provenance", in: "Sources/Exporter", ["GoFormats", "LLB", "OCI", protobuf]),
 
         // Cache.
         target("CacheMiss", in: "Sources/Cache", ["LLB", "OCI", "Transfer", protobuf]),
         target("CacheRecords", in: "Sources/Cache", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
-        target("GarbageCollection", in: "Sources/Cache", ["ClusterModel", "Interfaces", "OCI"]),
-        target("RemoteCache", in: "Sources/Cache", ["HTTP", "Images", "Interfaces", "OCI", "Registry"]),
+        target("GarbageCollection", in: "Sources/Cache", ["ClusterModel", "GoFormats", "Interfaces", "OCI"]),
+        target(
+            "RemoteCache", in: "Sources/Cache",
+            [
+                "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
+                "Solver",
+            ]),
 
         // The node.
         target(
             "Cluster", in: "Sources/Node",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "Interfaces", "OCI", "Sodium", "Solver", "Tasks",
-                "Telemetry", "Wire", logging, protobuf,
+                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "Interfaces", "OCI", "Scheduler", "Sodium",
+                "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging, protobuf,
+            ]),
+        target(
+            "ClusterCache", in: "Sources/Node",
+            [
+                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
+                "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI", "PathPatterns", "Registry",
+                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Coordinator", in: "Sources/Node",
             [
-                "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel",
-                "DockerfileFrontend", "Execution", "Files", "GitSource", "Gossip", "Images", "Interfaces", "LLB", "OCI",
-                "PathPatterns", "Provenance", "Registry", "RemoteCache", "Snapshots", "Solver", "SourcePolicies",
-                "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
+                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource", "GoFormats",
+                "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance", "Registry",
+                "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer",
+                "Worker", logging, protobuf,
             ]),
         target(
             "Daemon", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "CLinux", "Cluster", "ClusterKeys", "ClusterModel", "ContentStore",
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
                 "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
-                "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "Images", "Interfaces",
-                "OCI", "Registry", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker",
-                logging, protobuf,
+                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
+                "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks",
+                "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         target(
             "Dashboard", in: "Sources/Node",
-            ["Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI", "Tasks"]),
+            ["Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI", "Tasks", protobuf]),
         target("DashboardModel", in: "Sources/Node", ["ClusterModel", "Interfaces", "OCI"]),
         target(
             "Execution", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
-                "GarbageCollection", "GitSource", "Gossip", "Images", "Interfaces", "LLB", "OCI", "PathPatterns",
-                "Registry", "RemoteCache", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging,
-                protobuf,
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "DashboardModel",
+                "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "Tasks",
+                "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "History", in: "Sources/Node",
-            ["Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging]),
+            [
+                "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging,
+                protobuf,
+            ]),
 
         // BuildKit's API, and its client.
         target(
             "Client", in: "Sources/API",
             [
-                "FileSync", "GRPCTransport", "LLB", "OCI", "Protos", "Tasks", "Telemetry", grpcCore, grpcProtobuf,
-                protobuf,
+                "FileSync", "GoFormats", "GRPCTransport", "LLB", "OCI", "Protos", "Tasks", "Telemetry", grpcCore,
+                grpcProtobuf, protobuf,
             ]),
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "CacheMiss", "DashboardModel", "FileSync", "GarbageCollection", "GRPCTransport", "Interfaces", "LLB",
-                "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
+                "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection", "GoFormats",
+                "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore,
+                grpcProtobuf, logging, protobuf,
             ]),
         target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
-            ["Admission", "CLinux", "CNGHTTP2", "COpenSSL", "CZlib", "Tasks", deque, grpcCore]),
+            ["Admission", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
         target("Protos", in: "Sources/API", ["LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
 
@@ -224,9 +251,9 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "Admission", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
-                "GarbageCollection", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "OCI", "Protos", "Provenance",
-                "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Worker", argumentParser,
-                logging,
+                "Execution", "Exporters", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
+                "ImageDiff", "Interfaces", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry",
+                "TOMLKit", "TraceExport", "Worker", argumentParser, logging,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
@@ -234,20 +261,22 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots", "Sodium",
-                "Transfer", "Wire",
+                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots",
+                "Sodium", "Transfer", "Wire",
             ]),
-        tool("GossipBench", in: "Tools", ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
-        tool("LinkBenchmark", in: "Tools", ["ClusterModel", "Sodium", "Wire", logging]),
-        tool("Simulate", in: "Tools", ["CacheMap", "Gossip", "Simulation", argumentParser]),
+        tool("Simulate", in: "Tools", ["CacheMap", "GoFormats", "Gossip", "Simulation", argumentParser]),
         target(
             "Simulation", in: "Tools",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "GarbageCollection", "Gossip", "Interfaces", "LLB", "OCI",
-                "Solver", protobuf,
+                "CacheMap", "ClusterKeys", "ClusterModel", "GarbageCollection", "GoFormats", "Gossip", "Interfaces",
+                "LLB", "OCI", "Scheduler", "Solver", protobuf,
             ], settings: core),
         tool(
-            "TransferBench", in: "Tools",
+            "GossipBench", in: "Benchmarks",
+            ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
+        tool("LinkBenchmark", in: "Benchmarks", ["ClusterModel", "Sodium", "Wire", logging]),
+        tool(
+            "TransferBench", in: "Benchmarks",
             [
                 "CacheMap", "CacheRecords", "ClusterModel", "ContentStore", "OCI", "Snapshots", "Sodium", "Transfer",
                 "Wire", logging,
@@ -255,7 +284,8 @@ let package = Package(
 
         // Tests.
         tests("AdmissionTests", ["Admission"]),
-        tests("ArchiveTests", ["Archive", "ClusterModel", "OCI", "Transfer"]),
+        target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
+        tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
         tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
@@ -266,35 +296,41 @@ let package = Package(
         tests(
             "ControlAPITests",
             [
-                "ControlAPI", "FileSync", "GarbageCollection", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
-                "SourcePolicies", grpcCore, logging, protobuf,
+                "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport",
+                "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", grpcCore, logging, protobuf,
             ]),
         tests(
             "DaemonTests",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterKeys", "ClusterModel", "ContentStore", "Coordinator",
-                "Daemon", "Execution", "Files", "GarbageCollection", "Gossip", "History", "HTTP", "Images",
-                "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures", "RemoteCache", "Snapshots",
-                "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
+                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
+                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
+                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
+                "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests("EndToEndTests", ["Client", "ClusterModel", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
         tests("FilesTests", ["Files", "Rootless"]),
-        tests("FileSyncTests", ["CLinux", "FileSync", "Protos", protobuf]),
-        tests("GarbageCollectionTests", ["CacheMap", "ClusterModel", "GarbageCollection", "Interfaces", "OCI"]),
+        tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
+        tests(
+            "GarbageCollectionTests",
+            ["CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
         tests("GitSourceTests", ["GitSource", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
+        tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
         tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),
-        tests("HistoryTests", ["ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging]),
+        tests(
+            "HistoryTests",
+            ["Cluster", "ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging, protobuf]),
         tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
         tests(
-            "ImagesTests",
+            "ImageTests",
             [
-                "Archive", "ClusterModel", "ContentStore", "HTTP", "Images", "Interfaces", "OCI", "Registry",
-                "RegistryFixtures", "Snapshots", logging,
+                "Archive", "ClusterModel", "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", logging,
             ]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),
         tests("OCITests", ["OCI"]),
@@ -302,16 +338,23 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Client", "GarbageCollection", "HTTP", "ImageDiff", "Interfaces", "OCI", "PeerBuild", "Protos",
-                "Provenance", "Registry", "Worker", argumentParser, protobuf,
+                "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "History", "HTTP", "ImageDiff",
+                "Interfaces", "OCI", "PeerBuild", "Protos", "Provenance", "Registry", "Worker", argumentParser,
+                protobuf,
             ]),
-        tests("ProvenanceTests", ["LLB", "OCI", "Provenance", protobuf]),
+        tests("ProvenanceTests", ["GoFormats", "LLB", "OCI", "Provenance", protobuf]),
         target("RegistryFixtures", in: "Tests", []),
         tests("RegistryTests", ["HTTP", "Interfaces", "OCI", "Registry", "RegistryFixtures", logging]),
         tests(
             "RemoteCacheTests",
-            ["HTTP", "Images", "Interfaces", "OCI", "Registry", "RegistryFixtures", "RemoteCache", logging]),
-        tests("SnapshotsTests", ["Archive", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
+            [
+                "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
+                "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+            ]),
+        tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
+        tests(
+            "SnapshotsTests",
+            ["Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Simulation", "Solver", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
@@ -322,7 +365,10 @@ let package = Package(
         tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
         tests(
             "WorkerTests",
-            ["ClusterModel", "Files", "Interfaces", "LLB", "OCI", "Processes", "Snapshots", "Transfer", "Worker"]),
+            [
+                "ClusterModel", "Files", "Interfaces", "Isolation", "LLB", "OCI", "Processes", "Snapshots", "Transfer",
+                "Worker",
+            ]),
     ],
     swiftLanguageModes: [.v6]
 )
