@@ -71,6 +71,10 @@ final class RecordingBuild: BuildHandle {
         self.behaviour = behaviour
     }
 
+    var storyText: [UInt8]? { nil }
+    func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
+    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
+
     var calls: [String] { state.withLock { $0.calls } }
     var warnings: [BuildWarning] { state.withLock { $0.warnings } }
     var finished: [BuildResult] { state.withLock { $0.results } }

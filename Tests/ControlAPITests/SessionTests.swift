@@ -46,7 +46,7 @@ struct SessionTests {
         try await run(methods: [], services: [chooser]) { session in
             let chosen = try await session.findExporters(
                 metadata: ["type": Array("oci".utf8)], references: ["ref-1"])
-            #expect(chosen == [SessionExporter(type: "oci", attributes: ["of": "ref-1"])])
+            #expect(chosen == [ExporterRequest(type: ExporterType("oci"), attributes: ["of": "ref-1"])])
             try await session.finishExport(["digest": "x"])
             #expect(chooser.told == ["digest": "x"])
             let error = await #expect(throws: (any Error).self) { try await session.finishExport([:]) }

@@ -49,17 +49,13 @@ package struct DirectorySender: Sendable {
         let inbox = RequestInbox()
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { await Self.read(packets, into: inbox) }
+            defer { group.cancelAll() }
             do {
                 try await sendAll(inbox, send: send, progress: progress)
             } catch let error as FileSyncError {
                 if !error.isFromOtherSide { try? await send(.failure(error.description)) }
-                group.cancelAll()
-                throw error
-            } catch {
-                group.cancelAll()
                 throw error
             }
-            group.cancelAll()
         }
     }
 

@@ -31,11 +31,6 @@ final class ReceivedTree {
         let file: OpenFile
     }
 
-    private struct Inode: Hashable {
-        let device: UInt64
-        let number: UInt64
-    }
-
     private(set) var outcome = DirectoryReceiver.Outcome()
     private let root: DirectoryHandle
     private let comparesMetadata: Bool
@@ -53,7 +48,7 @@ final class ReceivedTree {
     private var directories: [Fsutil_Types_Stat] = []
     /// Regular files of the list, kept only where the directory holds others too.
     private var linkTargets: Set<String> = []
-    private var seenInodes: Set<Inode> = []
+    private var seenInodes: Set<InodeID> = []
     /// Nil when metadata is taken at its word.
     private var check: SpotCheck?
     private var probes: FileProbes?
@@ -173,7 +168,7 @@ final class ReceivedTree {
     }
 
     private func isFirstName(of file: Glibc.stat) -> Bool {
-        file.st_nlink < 2 || seenInodes.insert(Inode(device: UInt64(file.st_dev), number: UInt64(file.st_ino))).inserted
+        file.st_nlink < 2 || seenInodes.insert(InodeID(file)).inserted
     }
 
     private func addSpecial(_ entry: Fsutil_Types_Stat, _ name: String, in directory: DirectoryHandle) throws {

@@ -1,3 +1,4 @@
+internal import DequeModule
 internal import Synchronization
 
 /// Files that the receiver asked for and the sender has not begun yet, in order of asking.
@@ -17,25 +18,10 @@ final class RequestInbox: Sendable {
 
     private struct State {
         var announced: [UInt32: String] = [:]
-        var items: [Item] = []
-        var head = 0
+        var items: Deque<Item> = []
         var failure: (any Error)?
         var waiter: CheckedContinuation<Void, Never>?
 
-        mutating func takeWaiter() -> CheckedContinuation<Void, Never>? {
-            defer { waiter = nil }
-            return waiter
-        }
-
-        mutating func popFirst() -> Item? {
-            guard head < items.count else { return nil }
-            defer { head += 1 }
-            if head > 1_024, head * 2 > items.count {
-                items.removeFirst(head)
-                head = 0
-            }
-            return items[head]
-        }
     }
 
     private let state = Mutex(State())
@@ -50,7 +36,7 @@ final class RequestInbox: Sendable {
         let (isKnown, waiter) = state.withLock { state -> (Bool, CheckedContinuation<Void, Never>?) in
             guard let path = state.announced.removeValue(forKey: id) else { return (false, nil) }
             state.items.append(.request(Request(id: id, path: path)))
-            return (true, state.takeWaiter())
+            return (true, state.waiter.take())
         }
         waiter?.resume()
         guard isKnown else { throw .violation("invalid file id \(id)") }
@@ -59,7 +45,7 @@ final class RequestInbox: Sendable {
     func finish() {
         let waiter = state.withLock { state in
             state.items.append(.finished)
-            return state.takeWaiter()
+            return state.waiter.take()
         }
         waiter?.resume()
     }
@@ -67,7 +53,7 @@ final class RequestInbox: Sendable {
     func fail(_ error: any Error) {
         let waiter = state.withLock { state in
             state.failure = state.failure ?? error
-            return state.takeWaiter()
+            return state.waiter.take()
         }
         waiter?.resume()
     }
@@ -76,7 +62,7 @@ final class RequestInbox: Sendable {
     func poll() throws -> Item? {
         try state.withLock { state in
             if let failure = state.failure { throw failure }
-            return state.popFirst()
+            return state.items.popFirst()
         }
     }
 
@@ -88,14 +74,14 @@ final class RequestInbox: Sendable {
             await withTaskCancellationHandler {
                 await withCheckedContinuation { continuation in
                     let isReady = state.withLock { state in
-                        if state.head < state.items.count || state.failure != nil || Task.isCancelled { return true }
+                        if !state.items.isEmpty || state.failure != nil || Task.isCancelled { return true }
                         state.waiter = continuation
                         return false
                     }
                     if isReady { continuation.resume() }
                 }
             } onCancel: {
-                state.withLock { $0.takeWaiter() }?.resume()
+                state.withLock { $0.waiter.take() }?.resume()
             }
         }
     }

@@ -22,12 +22,7 @@ struct TreeWalk {
     private var ready: ArraySlice<Fsutil_Types_Stat> = []
     private var directory: DirectoryHandle
     /// First path seen of each inode with several names.
-    private var linked: [Inode: String] = [:]
-
-    private struct Inode: Hashable {
-        let device: UInt64
-        let number: UInt64
-    }
+    private var linked: [InodeID: String] = [:]
 
     init(root: DirectoryHandle, filter: PathFilter, resetsOwner: Bool) throws {
         self.root = root
@@ -125,11 +120,19 @@ struct TreeWalk {
             entry.devmajor = Int64(DeviceNumber(found.st_rdev).major)
             entry.devminor = Int64(DeviceNumber(found.st_rdev).minor)
         case S_IFREG where found.st_nlink > 1 && isAllowed:
-            let inode = Inode(device: UInt64(found.st_dev), number: UInt64(found.st_ino))
+            let inode = InodeID(found)
             if let first = linked[inode] { entry.linkname = first } else { linked[inode] = path }
         default: break
         }
         entry.xattrs = directory.extendedAttributes(name).mapValues { Data($0) }
         return entry
     }
+}
+
+/// Identifies a file regardless of its hard links.
+struct InodeID: Hashable {
+    let device: UInt64
+    let number: UInt64
+
+    init(_ file: Glibc.stat) { (device, number) = (UInt64(file.st_dev), UInt64(file.st_ino)) }
 }

@@ -34,8 +34,8 @@ package struct BuildFailure: Error, Sendable, CustomStringConvertible {
         self.isCancelled = isCancelled
     }
 
-    /// Nodes name the command; one that ends a build as it stops says only that the call was cancelled.
-    var isCancelledByCommand: Bool { isCancelled && message.contains("`peerbuild cancel`") }
+    /// Whether `peerbuild cancel` ended the build, as opposed to a node that is stopping.
+    private(set) var isCancelledByCommand = false
 
     package init(_ error: RPCError) { self.init(error, Google_Rpc_Status(error)) }
 
@@ -50,6 +50,7 @@ package struct BuildFailure: Error, Sendable, CustomStringConvertible {
         // Builds fail with code Unknown; any other one says something of its own.
         if error.code != .unknown { message = "\(error.code): \(message)" }
         isCancelled = error.code == .cancelled
+        isCancelledByCommand = status.details.contains { $0.typeURL == Peerbuild_V1_CancelRequest.protoMessageName }
         isConnectionLost = error.code == .unavailable
         isReferenceInUse = error.code == .alreadyExists
         sources = status.details.compactMap { detail in

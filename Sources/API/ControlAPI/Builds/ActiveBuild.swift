@@ -89,15 +89,15 @@ final class ActiveBuild: Sendable {
                 group.addTask(operation: work)
                 group.addTask {
                     try await self.cancellation.value
-                    await self.handleIfBegun?.abandon(reason: "context canceled")
+                    await self.handleIfBegun?.abandon(reason: BuildError.cancelledMessage)
                     throw CancellationError()
                 }
                 guard let value = try await group.next() else { throw CancellationError() }
                 return value
             }
         } catch  where isCancelled {
-            var error = BuildError("the build was ended with `peerbuild cancel`")
-            error.isCancelled = true
+            var error = BuildError("the build was cancelled with `peerbuild cancel`")
+            (error.isCancelled, error.isCancelledByCommand) = (true, true)
             throw error
         }
     }

@@ -14,8 +14,6 @@ package struct WhyQuestion: Sendable {
     package static let comparedMax = 4
     /// Steps that one answer has.
     package static let stepsMax = 50
-    /// Bytes of one read, which may go to another node.
-    private static let pieceBytes = 512 << 10
     /// Values of arguments with these words in their names are not shown, though records may have them.
     private static let hiddenWords = ["key", "auth"]
 
@@ -148,15 +146,9 @@ package struct WhyQuestion: Sendable {
     }
 
     private func read(_ record: Record) async throws -> BuildComparison.Build {
-        let size = record.entry.blobs.first { $0.digest == record.blob }?.size ?? 0
-        var bytes: [UInt8] = []
-        while bytes.count < size, size <= BuildInputs.bytesMax,
-            let piece = try? await history.read(record.blob, from: Int64(bytes.count), count: Self.pieceBytes),
-            !piece.isEmpty
-        {
-            bytes += piece
-        }
-        guard Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes) else {
+        guard let blob = record.entry.blobs.first(where: { $0.digest == record.blob }),
+            blob.size <= BuildInputs.bytesMax, let bytes = await history.contents(of: blob),
+            Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes) else {
             throw Failure(
                 description: "no live node gives the inputs of build \(record.entry.reference) in a form that this one "
                     + "reads; ask again when its home is back, or ask about another build")

@@ -24,14 +24,8 @@ extension ClusterService {
     private func tell(
         _ request: UsageRequest, at nodes: [String], _ response: RPCWriter<Peerbuild_V1_NodeUsage>
     ) async throws {
-        do {
+        try await Self.failing(with: .notFound) {
             try await cluster.usage(request, at: nodes) { try await response.write(Self.message($1, of: $0)) }
-        } catch let error as RPCError {
-            throw error
-        } catch let error as CancellationError {
-            throw error
-        } catch {
-            throw RPCError(code: .notFound, message: "\(error)")
         }
     }
 

@@ -72,11 +72,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     func drain(
         request: Peerbuild_V1_DrainRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_DrainResponse {
-        do {
-            try await cluster.setDraining(node: request.node, request.drain)
-        } catch {
-            throw RPCError(code: .notFound, message: "\(error)")
-        }
+        try await Self.failing(with: .notFound) { try await cluster.setDraining(node: request.node, request.drain) }
         return .init()
     }
 
@@ -85,7 +81,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         context: ServerContext
     ) async throws {
         let limit = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
-        do {
+        try await Self.failing(with: .failedPrecondition) {
             try await cluster.drain(node: request.node.isEmpty ? nil : request.node, within: limit) { news in
                 try await response.write(
                     .with {
@@ -94,12 +90,6 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                         $0.complete = news.state == .complete
                     })
             }
-        } catch let error as RPCError {
-            throw error
-        } catch let error as CancellationError {
-            throw error
-        } catch {
-            throw RPCError(code: .failedPrecondition, message: "\(error)")
         }
     }
 
@@ -134,13 +124,14 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             case .UNRECOGNIZED(let number):
                 throw RPCError(code: .invalidArgument, message: "key action \(number) is not known to this node")
             }
-        do {
-            let keys = try await cluster.changeKeys(change)
-            return .with { $0.keys = keys.map(Self.message) }
-        } catch let error as CancellationError {
-            throw error
-        } catch {
-            throw RPCError(code: .failedPrecondition, message: "\(error)")
+        let keys = try await Self.failing(with: .failedPrecondition) { try await cluster.changeKeys(change) }
+        return .with { $0.keys = keys.map(Self.message) }
+    }
+
+    /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
+    private static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value {
+        do { return try await body() } catch let error where !(error is RPCError || error is CancellationError) {
+            throw RPCError(code: code, message: "\(error)")
         }
     }
 

@@ -41,7 +41,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     ) async throws -> ServerResponse<Moby_Buildkit_V1_DiskUsageResponse> {
         let filters = try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
         let report = try await BuildFailure.translated { try await cache.diskUsage() }
-        let oldest = Self.now() - max(0, request.message.ageLimit)
+        let oldest = UnixTime.now() - max(0, request.message.ageLimit)
         let records = report.records.filter { record in
             guard request.message.ageLimit == 0 || (record.lastUsed ?? record.created) <= oldest else { return false }
             return filters.matches(record)
@@ -57,7 +57,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         return StreamingServerResponse { writer in
             let report = try await BuildFailure.translated { try await cache.diskUsage() }
-            var plan = GCPlan(report, now: Self.now())
+            var plan = GCPlan(report, now: UnixTime.now())
             try plan.apply(policy)
             guard !plan.removals.isEmpty else { return [:] }
             try await BuildFailure.translated { [removals = plan.removals] in
@@ -67,6 +67,4 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         }
     }
 
-    /// Nanoseconds since 1970.
-    private static func now() -> Int64 { Int64(Date().timeIntervalSince1970 * 1e9) }
 }

@@ -23,6 +23,8 @@ enum BuildFailure {
     static let subrequestType = "github.com/moby/buildkit/errdefs.Subrequest+json"
     static let solveType = "github.com/moby/buildkit/errdefs.Solve+json"
     static let capabilityType = "github.com/moby/buildkit/errdefs.FrontendCap+json"
+    /// Marks a build that `peerbuild cancel` ended; other clients ignore it.
+    static let cancelType = Peerbuild_V1_CancelRequest.protoMessageName
     static let decisionType = "github.com/moby/buildkit/policysession.DecisionResponse+json"
 
     /// The status that a client is told for an error of a build.
@@ -30,7 +32,7 @@ enum BuildFailure {
         switch error {
         case let error as ReturnedError: error.status
         case let error as BuildError: status(of: error)
-        case is CancellationError: status(code: .cancelled, "context canceled")
+        case is CancellationError: status(code: .cancelled, BuildError.cancelledMessage)
         // `Unknown` is the code of failed builds: clients print the name of any other, and act on some.
         case let error as RPCError: status(code: .unknown, error.message)
         default: status(code: .unknown, "\(error)")
@@ -69,6 +71,7 @@ enum BuildFailure {
 
     private static func status(of error: BuildError) -> Google_Rpc_Status {
         var status = status(code: error.isCancelled ? .cancelled : .unknown, error.message)
+        if error.isCancelledByCommand { status.details.append(.with { $0.typeURL = cancelType }) }
         if let exitCode = error.exitCode {
             status.details.append(detail(exitType, ExitDetail(Code: UInt32(bitPattern: exitCode))))
         }

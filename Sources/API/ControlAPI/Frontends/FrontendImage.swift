@@ -52,7 +52,7 @@ struct FrontendImage: Sendable {
 
     /// The image by digest, and its config; a context of its name takes its place.
     private func resolve() async throws -> (Pb_SourceOp, [UInt8]) {
-        let scheme = "docker-image://"
+        let scheme = Pb_SourceOp.registryScheme
         var wanted = name
         if let context = attributes["context:\(name)::\(Platform.host)"] ?? attributes["context:" + name] {
             guard context.hasPrefix(scheme) else {
@@ -61,17 +61,17 @@ struct FrontendImage: Sendable {
             }
             wanted = String(context.dropFirst(scheme.count))
         }
-        let asked = scheme + (try Reference(parsing: wanted)).description
-        let query = SourceQuery(.with { $0.identifier = asked }, platform: .host)
+        let query = SourceQuery(Pb_SourceOp(image: try Reference(parsing: wanted)), platform: .host)
         let resolved = try await handle.resolveSource(query, policies: [])
         // A policy may have put another image in its place.
-        guard resolved.source.identifier.hasPrefix(scheme) else {
+        guard let replaced = resolved.source.imageName else {
             throw BuildError(
-                "a policy replaced the frontend \(asked) by \(resolved.source.identifier), which is no image")
+                "a policy replaced the frontend \(query.source.identifier) with \(resolved.source.identifier), "
+                    + "which is not an image")
         }
-        var reference = try Reference(parsing: String(resolved.source.identifier.dropFirst(scheme.count)))
+        var reference = try Reference(parsing: replaced)
         if reference.digest == nil { reference.digest = resolved.digest }
-        return (.with { $0.identifier = scheme + reference.description }, resolved.config)
+        return (Pb_SourceOp(image: reference), resolved.config)
     }
 
     private func meta(_ config: FrontendImageConfig) throws -> Pb_Meta {
@@ -101,7 +101,7 @@ struct FrontendImage: Sendable {
         let service = GatewayService(
             backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, only: own)
         let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
-        let said = Said()
+        let standardError = StandardErrorTail()
         let end = await withTaskGroup(of: Void.self) { group in
             group.addTask {
                 while let bytes = await tunnel.nextOutput() { await process.write(bytes) }
@@ -112,7 +112,7 @@ struct FrontendImage: Sendable {
                     if piece.stream == 1 {
                         _ = piece.bytes.withUnsafeBytes { tunnel.receive($0) }
                     } else {
-                        said.add(piece.bytes)
+                        standardError.add(piece.bytes)
                     }
                 }
                 tunnel.close(reason: "the frontend has ended")
@@ -131,7 +131,7 @@ struct FrontendImage: Sendable {
         }
         await own.releaseContainers()
         try Task.checkCancellation()
-        return try result(own, end, said.text)
+        return try result(own, end, standardError.text)
     }
 
     private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ words: String) throws -> BuildResult {
@@ -153,25 +153,16 @@ struct FrontendImage: Sendable {
     }
 }
 
-/// The end of what a frontend wrote to its standard error.
-private struct LastWords {
+/// The end of a frontend's standard error, for error messages.
+private final class StandardErrorTail: Sendable {
     private static let bytesMax = 4 << 10
 
-    private var bytes: [UInt8] = []
+    private let bytes = Mutex<[UInt8]>([])
 
-    mutating func add(_ piece: [UInt8]) { bytes = Array((bytes + piece).suffix(Self.bytesMax)) }
+    func add(_ piece: [UInt8]) { bytes.withLock { $0 = Array(($0 + piece).suffix(Self.bytesMax)) } }
 
     var text: String {
-        let text = String(decoding: bytes, as: UTF8.self)
-        return text.allSatisfy(\.isWhitespace) ? "" : "; its last words: \(text)"
+        let text = bytes.withLock { String(decoding: $0, as: UTF8.self) }
+        return text.allSatisfy(\.isWhitespace) ? "" : "; its standard error ends with: \(text)"
     }
-}
-
-/// The last words of a frontend on its standard error, heard by one task and read by another.
-private final class Said: Sendable {
-    private let words = Mutex(LastWords())
-
-    var text: String { words.withLock(\.text) }
-
-    func add(_ bytes: [UInt8]) { words.withLock { $0.add(bytes) } }
 }

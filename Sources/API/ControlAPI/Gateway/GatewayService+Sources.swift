@@ -29,7 +29,7 @@ extension GatewayService {
         query.resolveMode = message.resolveMode
         return try await serve(request, context) { [query] _, handle in
             let resolved = try await handle.resolveSource(query, policies: policies)
-            guard SourceMetaMessage.isImage(resolved.source) else {
+            guard resolved.source.isImage else {
                 throw BuildError(
                     "ref mutated by policy to non-image: \(query.source.identifier) -> \(resolved.source.identifier)")
             }

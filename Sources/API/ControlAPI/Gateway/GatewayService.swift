@@ -8,7 +8,6 @@ internal import Telemetry
 
 /// `moby.buildkit.v1.frontend.LLBBridge`: what a client does inside a build that it leads itself.
 struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
-    typealias Frontend = Moby_Buildkit_V1_Frontend_LLBBridge
 
     let backend: any BuildBackend
     let builds: BuildRegistry

@@ -19,7 +19,7 @@ enum SourceMetaMessage {
         var query = SourceQuery(
             message.source, platform: message.hasPlatform ? Platform(message.platform) : nil)
         query.resolveMode = message.resolveMode
-        query.needsConfig = isImage(message.source) ? !message.image.noConfig : message.git.returnObject
+        query.needsConfig = message.source.isImage ? !message.image.noConfig : message.git.returnObject
         let types = message.image.resolveAttestations
         guard types.count <= typesMax else {
             throw BuildError(
@@ -50,7 +50,7 @@ enum SourceMetaMessage {
         .with { response in
             response.source = resolved.source
             let digest = resolved.digest?.description ?? ""
-            if isImage(resolved.source) {
+            if resolved.source.isImage {
                 response.image = .with {
                     $0.digest = digest
                     $0.config = Data(resolved.config)
@@ -64,7 +64,7 @@ enum SourceMetaMessage {
                     $0.commitObject = Data(commit.commitObject)
                     $0.tagObject = Data(commit.tagObject)
                 }
-            } else if isHTTP(resolved.source) {
+            } else if resolved.source.isHTTP {
                 response.http = .with {
                     $0.checksum = digest
                     $0.filename = resolved.filename
@@ -77,11 +77,4 @@ enum SourceMetaMessage {
         }
     }
 
-    static func isImage(_ source: Pb_SourceOp) -> Bool {
-        source.identifier.hasPrefix("docker-image://") || source.identifier.hasPrefix("oci-layout://")
-    }
-
-    private static func isHTTP(_ source: Pb_SourceOp) -> Bool {
-        source.identifier.hasPrefix("http://") || source.identifier.hasPrefix("https://")
-    }
 }

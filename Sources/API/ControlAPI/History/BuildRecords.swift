@@ -13,7 +13,6 @@ struct BuildRecords: RecordedBuilds {
     private static let newestMax = 50
     /// Pages that look at the same time share the list of builds.
     private static let listAge = Duration.seconds(1)
-    private static let pieceBytes = 512 << 10
 
     let history: any BuildHistory
     let running: any RunningBuilds
@@ -30,14 +29,7 @@ struct BuildRecords: RecordedBuilds {
         guard let blob = entry.blobs.first(where: { $0.digest == digest }), blob.size <= ItemTable.bytesMax else {
             return Self.line(entry)
         }
-        var text: [UInt8] = []
-        while text.count < blob.size {
-            guard let piece = try? await history.read(blob.digest, from: Int64(text.count), count: Self.pieceBytes),
-                !piece.isEmpty
-            else { return Self.line(entry) }
-            text += piece
-        }
-        return text
+        return await history.contents(of: blob) ?? Self.line(entry)
     }
 
     func why(of reference: String, step: String) async -> [UInt8] {

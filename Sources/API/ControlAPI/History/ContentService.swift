@@ -11,8 +11,6 @@ internal import SwiftProtobuf
 ///
 /// Nothing else of the node's blobs is shown: images of registries belong to those who may pull them.
 struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProtocol {
-    /// Bytes in one message; between nodes they have to fit into one too.
-    private static let pieceBytes = 512 << 10
     /// Blobs in one message of a list.
     private static let listedAtOnce = 100
 
@@ -59,7 +57,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         }
         let end = request.size > 0 && request.size < size - offset ? offset + request.size : size
         while offset < end {
-            let count = Int(min(Int64(Self.pieceBytes), end - offset))
+            let count = Int(min(Int64(history.readBytesMax), end - offset))
             let bytes = try await BuildFailure.translated { [offset] in
                 try await history.read(digest, from: offset, count: count)
             }

@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import GoFormats
 internal import Protos
 internal import SwiftProtobuf
@@ -66,7 +67,7 @@ struct HistoryFilter: Sendable {
     private static func status(of record: Moby_Buildkit_V1_BuildHistoryRecord) -> String {
         guard record.hasCompletedAt else { return "running" }
         guard record.hasError else { return "completed" }
-        return record.error.message.contains("context canceled") ? "canceled" : "error"
+        return record.error.message.contains(BuildError.cancelledMessage) ? "canceled" : "error"
     }
 
     /// The remote of a context that is a Git address, without branch and directory.

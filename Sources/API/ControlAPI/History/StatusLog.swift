@@ -10,8 +10,6 @@ enum StatusLog {
     static let mediaType = "application/vnd.buildkit.status.v0"
     /// Longest message that is read back; written ones have a little more than their log bytes.
     static let messageBytesMax = 16 << 20
-    /// Bytes of a log that are read at once.
-    private static let pieceBytes = 512 << 10
 
     static func encoded(_ events: [BuildEvent]) throws -> [UInt8] {
         var bytes: [UInt8] = []
@@ -32,7 +30,7 @@ enum StatusLog {
         var reader = Reader()
         var offset: Int64 = 0
         while offset < record.logs.size {
-            let piece = try await history.read(log, from: offset, count: pieceBytes)
+            let piece = try await history.read(log, from: offset, count: history.readBytesMax)
             guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build ends early") }
             offset += Int64(piece.count)
             for message in try reader.messages(in: piece) { try await write(message) }

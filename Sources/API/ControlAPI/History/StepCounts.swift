@@ -24,7 +24,7 @@ struct StepCounts {
             step.isCached = step.isCached || vertex.isCached
             step.isCompleted = step.isCompleted || vertex.completed != nil
             steps[vertex.digest] = step
-            if !vertex.error.isEmpty, vertex.error != "context canceled" { failed = vertex }
+            if !vertex.error.isEmpty, vertex.error != BuildError.cancelledMessage { failed = vertex }
         case .warning: warnings += 1
         case .status, .log: break
         }

@@ -48,7 +48,8 @@ package struct InheritedSockets: Sendable {
         return getsockopt(descriptor, SOL_SOCKET, name, &value, &length) == 0 ? value : nil
     }
 
-    private static func address(of descriptor: CInt) -> APIAddress? {
+    /// The address that a socket is bound to.
+    static func address(of descriptor: CInt) -> APIAddress? {
         var storage = sockaddr_storage()
         var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
         return withUnsafeMutablePointer(to: &storage) { pointer in

@@ -103,7 +103,9 @@ package struct ListeningSocket: Sendable {
             guard listen(descriptor, backlog) == 0 else {
                 throw errno == EADDRINUSE ? .inUse(address) : failure("listen", address)
             }
-            let actual = try boundPort(of: descriptor, address)
+            guard case .tcp(_, let actual)? = InheritedSockets.address(of: descriptor) else {
+                throw failure("getsockname", address)
+            }
             return ListeningSocket(address: .tcp(host: host, port: actual), descriptor: descriptor)
         } catch {
             _ = Glibc.close(descriptor)
@@ -111,18 +113,6 @@ package struct ListeningSocket: Sendable {
         }
     }
 
-    private static func boundPort(of descriptor: CInt, _ address: APIAddress) throws(APIServerError) -> UInt16 {
-        var storage = sockaddr_storage()
-        var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
-        let status = withUnsafeMutablePointer(to: &storage) { pointer in
-            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { getsockname(descriptor, $0, &length) }
-        }
-        guard status == 0 else { throw failure("getsockname", address) }
-        return withUnsafeBytes(of: storage) { bytes in
-            // `sin_port` and `sin6_port` stand at the same place, in network order.
-            UInt16(bigEndian: bytes.loadUnaligned(fromByteOffset: 2, as: UInt16.self))
-        }
-    }
 
     private static func withUnixAddress(
         _ path: String, _ body: (UnsafePointer<sockaddr>, socklen_t) -> CInt

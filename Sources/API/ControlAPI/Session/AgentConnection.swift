@@ -21,11 +21,7 @@ final class AgentConnection: ByteDuplex {
 
     func write(_ bytes: [UInt8]) async throws {
         if let outcome = closed.outcome { try outcome.get() }
-        var rest = bytes[...]
-        while !rest.isEmpty {
-            try await outgoing.send(Array(rest.prefix(Self.pieceBytesMax)))
-            rest = rest.dropFirst(Self.pieceBytesMax)
-        }
+        try await PieceSink(pieceBytesMax: Self.pieceBytesMax) { try await self.outgoing.send(Array($0)) }.write(bytes)
     }
 
     func finishWriting() async { outgoing.finish() }

@@ -34,7 +34,7 @@ final class MissingSession: ClientSession {
         exporter index: Int, metadata: [String: String], from sender: any ByteDuplex
     ) async throws { throw error }
 
-    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter] {
+    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
         throw error
     }
     func finishExport(_ response: [String: String]) async throws { throw error }

@@ -5,10 +5,6 @@ struct PieceSink: ByteSink {
     let pieceBytesMax: Int
     let send: @Sendable (ArraySlice<UInt8>) async throws -> Void
 
-    init(pieceBytesMax: Int, _ send: @escaping @Sendable (ArraySlice<UInt8>) async throws -> Void) {
-        self.pieceBytesMax = pieceBytesMax
-        self.send = send
-    }
 
     func write(_ bytes: [UInt8]) async throws {
         var rest = bytes[...]

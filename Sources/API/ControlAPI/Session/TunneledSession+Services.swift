@@ -97,7 +97,7 @@ extension TunneledSession {
         return connection
     }
 
-    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter] {
+    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
         do {
             // Without a limit: the client may read all of the result first. One that has gone ends the session.
             let answer: Moby_Exporter_V1_FindExportersResponse = try await call(
@@ -106,7 +106,7 @@ extension TunneledSession {
                     $0.metadata = metadata.mapValues { Data($0) }
                     $0.refs = references
                 })
-            return answer.exporters.map { SessionExporter(type: $0.type, attributes: $0.attrs) }
+            return answer.exporters.map { ExporterRequest(type: ExporterType($0.type), attributes: $0.attrs) }
         } catch let error as RPCError where Self.isWithoutService(error) {
             return []
         } catch {

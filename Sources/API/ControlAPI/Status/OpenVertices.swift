@@ -20,7 +20,7 @@ struct OpenVertices {
         order.compactMap { digest in
             guard var vertex = open[digest] else { return nil }
             vertex.completed = max(time, vertex.started ?? time)
-            vertex.error = "context canceled"
+            vertex.error = BuildError.cancelledMessage
             return .vertex(vertex)
         }
     }

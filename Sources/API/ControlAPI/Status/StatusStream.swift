@@ -35,7 +35,7 @@ enum StatusStream {
                 _ = try await withTimeLimit(batching) { try await queue.waitForEnd() }
             }
             // Clients show a vertex without an end as running for ever.
-            let ends = open.cancelled(at: Int64(Date().timeIntervalSince1970 * 1e9))
+            let ends = open.cancelled(at: UnixTime.now())
             try await send(ends)
             try await group.waitForAll()
         }

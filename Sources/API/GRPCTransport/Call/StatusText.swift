@@ -1,9 +1,7 @@
 /// `grpc-message` as headers carry it: UTF-8 with percent signs for all but printable ASCII.
 enum StatusText {
     static func encoded(_ text: String) -> String {
-        guard text.utf8.contains(where: { !isPlain($0) }) else { return text }
         var bytes: [UInt8] = []
-        bytes.reserveCapacity(text.utf8.count * 2)
         for byte in text.utf8 {
             if isPlain(byte) {
                 bytes.append(byte)
@@ -20,7 +18,7 @@ enum StatusText {
         var bytes: [UInt8] = []
         var rest = text.utf8[...]
         while let byte = rest.popFirst() {
-            let digits = rest.prefix(2).compactMap(value)
+            let digits = rest.prefix(2).compactMap { UInt8(String(UnicodeScalar($0)), radix: 16) }
             if byte == UInt8(ascii: "%"), digits.count == 2 {
                 bytes.append(digits[0] << 4 | digits[1])
                 rest = rest.dropFirst(2)
@@ -37,12 +35,4 @@ enum StatusText {
         value < 10 ? UInt8(ascii: "0") + value : UInt8(ascii: "A") + value - 10
     }
 
-    private static func value(_ digit: UInt8) -> UInt8? {
-        switch digit {
-        case UInt8(ascii: "0")...UInt8(ascii: "9"): digit - UInt8(ascii: "0")
-        case UInt8(ascii: "A")...UInt8(ascii: "F"): digit - UInt8(ascii: "A") + 10
-        case UInt8(ascii: "a")...UInt8(ascii: "f"): digit - UInt8(ascii: "a") + 10
-        default: nil
-        }
-    }
 }

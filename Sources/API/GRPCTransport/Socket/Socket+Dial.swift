@@ -12,7 +12,7 @@ extension Socket {
     ///
     /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`.
     package static func connect(path: String, within limit: Duration, on watch: SocketWatch) async throws -> Socket {
-        try await inTime(limit) { try await connect(path: path, on: watch) }
+        try await withTimeLimit(limit, orThrow: timedOut) { try await connect(path: path, on: watch) }
     }
 
     /// Connects to the first address of `host` that accepts.
@@ -21,17 +21,10 @@ extension Socket {
     package static func connect(
         host: String, port: UInt16, within limit: Duration, on watch: SocketWatch
     ) async throws -> Socket {
-        try await inTime(limit) { try await connect(host: host, port: port, on: watch) }
+        try await withTimeLimit(limit, orThrow: timedOut) { try await connect(host: host, port: port, on: watch) }
     }
 
-    private static func inTime(
-        _ limit: Duration, _ connect: @escaping @Sendable () async throws -> Socket
-    ) async throws -> Socket {
-        guard let socket = try await withTimeLimit(limit, connect) else {
-            throw SocketError("connect", number: ETIMEDOUT)
-        }
-        return socket
-    }
+    private static var timedOut: SocketError { SocketError("connect", number: ETIMEDOUT) }
 
     private static func connect(path: String, on watch: SocketWatch) async throws -> Socket {
         var address = sockaddr_un()

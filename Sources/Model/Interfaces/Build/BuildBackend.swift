@@ -64,15 +64,6 @@ package protocol BuildHandle: AnyObject, Sendable {
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }
 
-extension BuildHandle {
-    /// None, for builds whose steps nobody noted.
-    package func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
-
-    /// None, for builds whose steps nobody noted.
-    package var storyText: [UInt8]? { nil }
-    /// None, for the same.
-    package func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
-}
 
 /// An in-toto predicate that a build's record refers to.
 package struct RecordedStatement: Sendable, Hashable {
@@ -298,27 +289,20 @@ package struct ResolvedSource: Sendable {
 package struct FileStat: Sendable, Hashable {
     package var path: String
     package var mode: UInt32
-    package var uid: UInt32
-    package var gid: UInt32
+    package var uid: UInt32 = 0
+    package var gid: UInt32 = 0
     package var size: Int64
     /// Nanoseconds since 1970.
-    package var modified: Int64
-    package var linkName: String
-    package var deviceMajor: Int64
-    package var deviceMinor: Int64
-    package var xattrs: [String: [UInt8]]
+    package var modified: Int64 = 0
+    package var linkName = ""
+    package var deviceMajor: Int64 = 0
+    package var deviceMinor: Int64 = 0
+    package var xattrs: [String: [UInt8]] = [:]
 
     package init(path: String, mode: UInt32, size: Int64 = 0) {
         self.path = path
         self.mode = mode
         self.size = size
-        uid = 0
-        gid = 0
-        modified = 0
-        linkName = ""
-        deviceMajor = 0
-        deviceMinor = 0
-        xattrs = [:]
     }
 }
 

@@ -14,12 +14,12 @@ package struct VertexProgress: Sendable, Hashable {
     package var digest: Digest
     package var inputs: [Digest]
     package var name: String
-    package var isCached: Bool
+    package var isCached = false
     /// Nanoseconds since 1970; nil until it happened.
     package var started: Int64?
     package var completed: Int64?
     /// Empty unless it failed.
-    package var error: String
+    package var error = ""
     package var progressGroup: Pb_ProgressGroup?
     /// The node that runs it; empty until it is placed, and when the cluster has one node.
     package var node = ""
@@ -28,8 +28,6 @@ package struct VertexProgress: Sendable, Hashable {
         self.digest = digest
         self.inputs = inputs
         self.name = name
-        isCached = false
-        error = ""
     }
 }
 
@@ -83,25 +81,24 @@ package struct VertexLog: Sendable, Hashable {
 /// A lint finding or another warning, tied to a vertex.
 package struct BuildWarning: Sendable {
     package var vertex: Digest
-    package var level: Int
+    package var level = 1
     package var short: String
-    package var detail: [String]
-    package var url: String
+    package var detail: [String] = []
+    package var url = ""
     package var source: Pb_SourceInfo?
-    package var ranges: [Pb_Range]
+    package var ranges: [Pb_Range] = []
 
     package init(vertex: Digest, short: String) {
         self.vertex = vertex
         self.short = short
-        level = 1
-        detail = []
-        url = ""
-        ranges = []
     }
 }
 
 /// Why a build failed, with what a client needs to show the place (BuildKit's error details).
 package struct BuildError: Error, Sendable, CustomStringConvertible {
+    /// Go's text for a cancellation, by which BuildKit's clients recognise a cancelled step or build.
+    package static let cancelledMessage = "context canceled"
+
     package var message: String
     /// The vertex that failed, if one did.
     package var vertex: Digest?
@@ -110,7 +107,11 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
     /// The places in source files that the failed vertex came from, the last one named first.
     package var sources: [SourceLocation]
     /// True when the build was cancelled rather than failed.
-    package var isCancelled: Bool
+    package var isCancelled = false
+    /// Whether `peerbuild cancel` ended the build; its client must not fail over then.
+    package var isCancelledByCommand = false
+    /// Whether a path was not found in a result.
+    package var isPathNotFound = false
     /// The op of that vertex, for debuggers.
     package var step: FailedStep?
     /// What the client asked of a frontend that it does not have; clients test for it and do without.
@@ -160,8 +161,7 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
         self.vertex = vertex
         self.exitCode = exitCode
         self.sources = sources
-        isCancelled = false
-    }
+        }
 
     package var description: String { message }
 }

@@ -40,16 +40,16 @@ package struct MemberView: Sendable, Hashable {
     package var address: String
     /// `alive`, `suspect`, `left` or `dead`.
     package var state: String
-    package var incarnation: UInt64
-    package var slots: Int
-    package var running: Int
-    package var queued: Int
-    package var labels: [String: String]
-    package var platforms: [String]
-    package var cacheKeys: Int
-    package var cacheBytes: Int64
-    package var version: String
-    package var isSelf: Bool
+    package var incarnation: UInt64 = 0
+    package var slots = 0
+    package var running = 0
+    package var queued = 0
+    package var labels: [String: String] = [:]
+    package var platforms: [String] = []
+    package var cacheKeys = 0
+    package var cacheBytes: Int64 = 0
+    package var version = ""
+    package var isSelf = false
     /// Seconds since the member wrote the load that is shown; nil before the first.
     package var loadAgeSeconds: Double?
     package var alternatives: [String] = []
@@ -67,16 +67,6 @@ package struct MemberView: Sendable, Hashable {
         self.id = id
         self.address = address
         self.state = state
-        incarnation = 0
-        slots = 0
-        running = 0
-        queued = 0
-        labels = [:]
-        platforms = []
-        cacheKeys = 0
-        cacheBytes = 0
-        version = ""
-        isSelf = false
     }
 }
 
@@ -175,10 +165,10 @@ package enum KeyChange: Sendable {
 package struct BuildView: Sendable, Hashable {
     package var reference: String
     package var coordinator: String
-    package var vertices: Int
-    package var completed: Int
-    package var cached: Int
-    package var running: Int
+    package var vertices = 0
+    package var completed = 0
+    package var cached = 0
+    package var running = 0
     /// Nanoseconds since 1970.
     package var started: Int64
 
@@ -186,10 +176,6 @@ package struct BuildView: Sendable, Hashable {
         self.reference = reference
         self.coordinator = coordinator
         self.started = started
-        vertices = 0
-        completed = 0
-        cached = 0
-        running = 0
     }
 }
 
@@ -242,20 +228,17 @@ package struct BuildReport: Sendable, Hashable {
         /// Node that executed it, or where its record was found.
         package var node: String
         package var outcome: Outcome
-        package var seconds: Double
+        package var seconds: Double = 0
         package var moved = MovedBytes()
-        package var candidates: [Candidate]
+        package var candidates: [Candidate] = []
         /// Times that it was placed; more than 1 when an executor was lost.
-        package var attempts: Int
+        package var attempts = 1
 
         package init(digest: String, name: String, node: String, outcome: Outcome) {
             self.digest = digest
             self.name = name
             self.node = node
             self.outcome = outcome
-            seconds = 0
-            candidates = []
-            attempts = 1
         }
     }
 

@@ -6,34 +6,28 @@ package struct CacheUsage: Sendable, Hashable {
     package var id: String
     /// BuildKit's kinds: `regular`, `source.local`, `exec.cachemount`, `internal` or `frontend`.
     package var kind: String
-    package var text: String
-    package var parents: [String]
+    package var text = ""
+    package var parents: [String] = []
     /// Bytes on disk that go when this goes.
     package var size: Int64
     /// Whether a build may still write to it, as to a cache mount.
-    package var isMutable: Bool
+    package var isMutable = false
     /// Whether something uses it now; it can't be removed then.
-    package var isInUse: Bool
-    package var isShared: Bool
+    package var isInUse = false
+    package var isShared = false
     /// Live nodes that are said to have it too and keep it longer than this one; whoever counts on one has to ask it.
     package var keepers: [PeerID] = []
     package var isElsewhere: Bool { !keepers.isEmpty }
     /// Nanoseconds since 1970.
     package var created: Int64
     package var lastUsed: Int64?
-    package var useCount: Int64
+    package var useCount: Int64 = 0
 
     package init(id: String, kind: String, size: Int64, created: Int64) {
         self.id = id
         self.kind = kind
         self.size = size
         self.created = created
-        text = ""
-        parents = []
-        isMutable = false
-        isInUse = false
-        isShared = false
-        useCount = 0
     }
 }
 

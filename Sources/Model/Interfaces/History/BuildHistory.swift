@@ -24,13 +24,13 @@ package struct HistoryEntry: Sendable, Hashable {
     /// When it ended; nil while it runs.
     package var completed: Int64?
     /// Nothing is left but the word that there was a record; it keeps copies at other nodes from coming back.
-    package var isDeleted: Bool
+    package var isDeleted = false
     /// Whether it is kept whatever its age.
-    package var isPinned: Bool
+    package var isPinned = false
     /// Grows with each change after the end of the build.
-    package var generation: Int32
+    package var generation: Int32 = 0
     /// What goes with the record when it goes, unless another one refers to it.
-    package var blobs: [HistoryBlob]
+    package var blobs: [HistoryBlob] = []
     /// BuildKit's record of the build.
     package var document: [UInt8]
 
@@ -38,10 +38,6 @@ package struct HistoryEntry: Sendable, Hashable {
         self.reference = reference
         self.created = created
         self.document = document
-        isDeleted = false
-        isPinned = false
-        generation = 0
-        blobs = []
     }
 
     /// The entry without document and blobs: all that lists and comparisons need.
@@ -105,4 +101,20 @@ package protocol BuildHistory: Sendable {
     func size(of blob: Digest) async throws -> Int64?
     /// At most `count` bytes of a blob, fewer at its end.
     func read(_ blob: Digest, from offset: Int64, count: Int) async throws -> [UInt8]
+}
+
+extension BuildHistory {
+    /// The size of one `read`, which must fit into a message between nodes.
+    package var readBytesMax: Int { 512 << 10 }
+
+    /// Reads a whole blob; nil if no node serves all of it.
+    package func contents(of blob: HistoryBlob) async -> [UInt8]? {
+        var bytes: [UInt8] = []
+        while bytes.count < blob.size {
+            guard let piece = try? await read(blob.digest, from: Int64(bytes.count), count: readBytesMax), !piece.isEmpty
+            else { return nil }
+            bytes += piece
+        }
+        return bytes
+    }
 }

@@ -38,7 +38,7 @@ package protocol ClientSession: StepSession {
     /// Asks the client, once it may read the result, what is to be exported beside what its request says.
     ///
     /// `metadata` and the ids in `references` are the result's. None when the client has no such service.
-    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter]
+    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest]
     /// Tells the client what came of all exporters; the build fails if it refuses.
     func finishExport(_ response: [String: String]) async throws
 
@@ -56,7 +56,7 @@ package protocol ClientSession: StepSession {
 }
 
 extension ClientSession {
-    package func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter] {
+    package func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
         []
     }
     package func finishExport(_ response: [String: String]) async throws {}

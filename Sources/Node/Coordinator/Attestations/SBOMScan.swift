@@ -10,7 +10,8 @@ internal import Telemetry
 /// Gives results the SBOMs that their build asks for, each made by a step of the build.
 struct SBOMScan: Sendable {
     let build: Build
-    let node: Coordinator
+    /// The platform that the scanner runs on.
+    let platform: Platform
 
     /// The result with an SBOM of each tree that has something in it; one that has an SBOM stays as it is.
     ///
@@ -61,9 +62,7 @@ struct SBOMScan: Sendable {
     }
 
     private func scanner(_ request: SBOMRequest, resolveMode: String) async throws -> SBOMScanner {
-        let platform = node.platforms.first ?? .host
-        let scheme = "docker-image://"
-        var query = SourceQuery(.with { $0.identifier = scheme + "\(request.generator)" }, platform: platform)
+        var query = SourceQuery(Pb_SourceOp(image: request.generator), platform: platform)
         query.resolveMode = resolveMode
         let title = "resolve image config for \(query.source.identifier)"
         let found = try await build.progress.around(title) { [build, query] vertex in
@@ -77,10 +76,7 @@ struct SBOMScan: Sendable {
             throw BuildError("scanner \(request.generator) does not have cmd")
         }
         // A policy may have put another image in its place.
-        var image = request.generator
-        if found.source.identifier.hasPrefix(scheme) {
-            image = try Reference(parsing: String(found.source.identifier.dropFirst(scheme.count)))
-        }
+        var image = try found.source.imageName.map { try Reference(parsing: $0) } ?? request.generator
         image.digest = found.digest ?? image.digest
         return SBOMScanner(image: image, config: config, platform: platform, parameters: request.parameters)
     }

@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import FoundationEssentials
 internal import LLB
 internal import OCI
@@ -24,8 +25,7 @@ struct SBOMScanner: Sendable {
         name: String, core: Pb_Definition, extras: [String: Pb_Definition], ignoresCache: Bool
     ) throws -> Pb_Definition {
         var builder = DefinitionBuilder()
-        var source = Pb_SourceOp()
-        source.identifier = "docker-image://\(image)"
+        let source = Pb_SourceOp(image: image)
         let root = builder.add(.source(source), platform: platform, metadata: Self.named("load scanner \(shownImage)"))
         var inputs = [root]
         var exec = Pb_ExecOp()

@@ -17,7 +17,7 @@ struct StatementReader: Sendable {
     private static let provenance = "https://slsa.dev/provenance/"
 
     let build: Build
-    let node: Coordinator
+    let blobs: ContentStore
 
     /// The trees with what the result states about them.
     func add(_ result: BuildResult, to trees: [Build.Tree]) async throws -> [Build.Tree] {
@@ -109,7 +109,7 @@ struct StatementReader: Sendable {
         return StatementDraft(
             name: name, predicateType: attestation.predicateType,
             predicate: Descriptor(
-                mediaType: "application/json", digest: try node.blobs.put(predicate), size: Int64(predicate.count)),
+                mediaType: "application/json", digest: try blobs.put(predicate), size: Int64(predicate.count)),
             subjects: attestation.subjects, isInlineOnly: attestation.isInlineOnly,
             isCoreSBOM: core != nil && name.prefix { $0 != "." } == core ?? "")
     }

@@ -34,9 +34,9 @@ final class Build: BuildHandle {
     let node: Coordinator
     private let keys: VertexKeys
     private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
-    private let count = Mutex(0)
+    private let count = Atomic(0)
     private let onEnd: @Sendable (Build) async -> Void
-    private let isOver = Mutex(false)
+    private let isOver = Atomic(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
     /// Nil until somebody has begun to write it.
     private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
@@ -105,10 +105,7 @@ final class Build: BuildHandle {
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
         }
         progress.announce(graph)
-        let number = count.withLock { count in
-            count += 1
-            return count
-        }
+        let number = count.add(1, ordering: .relaxed).newValue
         let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
         references.withLock { $0[reference.id] = (graph, definition) }
         requests.note(reference: reference.id)
@@ -303,7 +300,7 @@ final class Build: BuildHandle {
     }
 
     /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
-    private func recordProvenance(of result: BuildResult, at node: Coordinator) async {
+    private func startHistoryProvenance(of result: BuildResult) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
             let write = try? await withTimeLimit(
                 Self.recordPatience, orThrow: CancellationError(),
@@ -325,7 +322,8 @@ final class Build: BuildHandle {
     ) async throws -> BuildResult {
         try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
             try await self.untilStopped { [node] in
-                try await FrontendRun(build: self, node: node).run(name, attributes: attributes, inputs: inputs)
+                try await FrontendRun(build: self, restrictions: node.frontends, platforms: node.platforms)
+                    .run(name, attributes: attributes, inputs: inputs)
             }
         }
     }
@@ -348,10 +346,10 @@ final class Build: BuildHandle {
         do {
             let response = try await untilStopped { [node, keys] in
                 let caches = try CacheExports(build: self, node: node, keys: keys)
-                let scanned = try await SBOMScan(build: self, node: node)
+                let scanned = try await SBOMScan(build: self, platform: node.platforms.first ?? .host)
                     .added(to: result, attributes: self.request.attributes)
                 let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
-                async let recorded: Void = self.recordProvenance(of: result, at: node)
+                async let recorded: Void = self.startHistoryProvenance(of: result)
                 let cached = try await caches.run(result)
                 await recorded
                 return response.merging(cached) { own, _ in own }
@@ -443,11 +441,7 @@ final class Build: BuildHandle {
     }
 
     private func end(failure: String? = nil) async {
-        let isFirst = isOver.withLock { over in
-            defer { over = true }
-            return !over
-        }
-        guard isFirst else { return }
+        guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
         await containers.end()
         failures.end()
         await closeStory(failure: failure)

@@ -23,7 +23,7 @@ struct BuildPolicy: Sendable {
         let graph = try DefinitionGraph(definition)
         let rules = SourceRules(request.sourcePolicies + more)
         guard isNeeded(rules) else { return graph }
-        let sources = graph.vertices.filter { if case .source = $0.operation.op { true } else { false } }
+        let sources = graph.vertices.filter { $0.source != nil }
         let replaced = try await withThrowingTaskGroup(of: (Vertex, Pb_SourceOp).self) { group in
             var open = sources.makeIterator()
             var replaced: [Digest: Pb_SourceOp] = [:]
@@ -125,12 +125,10 @@ struct BuildPolicy: Sendable {
     ///
     /// - Returns: at least one; the last is the same however the client writes the host.
     private static func spellings(of source: Pb_SourceOp) -> [Pb_SourceOp] {
-        let scheme = "docker-image://"
         var result = source
-        if source.identifier.hasPrefix(scheme) {
-            let reference = try? Reference(parsing: String(source.identifier.dropFirst(scheme.count)))
-            if let reference { result.identifier = scheme + reference.description }
-        } else if source.identifier.hasPrefix("git://") {
+        if let name = source.imageName {
+            if let reference = try? Reference(parsing: name) { result.identifier = Pb_SourceOp(image: reference).identifier }
+        } else if source.isGit {
             guard let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs) else {
                 return [source]
             }

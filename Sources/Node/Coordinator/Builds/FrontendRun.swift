@@ -13,7 +13,9 @@ struct FrontendRun: Sendable {
     private static let builtIn = "dockerfile.v0"
 
     let build: Build
-    let node: Coordinator
+    let restrictions: FrontendRestrictions
+    /// The platforms that this node runs.
+    let platforms: [Platform]
 
     func run(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
@@ -22,7 +24,7 @@ struct FrontendRun: Sendable {
         let image = attributes["source"] ?? ""
         let isBuiltIn = name == Self.builtIn || (name == "gateway.v0" && Self.isDockerfile(image))
         if name == "gateway.v0", !image.isEmpty { try checkAllowed(image) }
-        guard name != Self.builtIn || node.frontends.allowsDockerfile else {
+        guard name != Self.builtIn || restrictions.allowsDockerfile else {
             throw BuildError("the frontend \(name) is disabled on this node; see frontend.\"\(name)\" in its settings")
         }
         guard isBuiltIn else {
@@ -33,7 +35,7 @@ struct FrontendRun: Sendable {
             throw error
         }
         let output: FrontendOutput
-        let environment = Environment(build: build, node: node)
+        let environment = Environment(build: build, buildPlatforms: platforms.isEmpty ? [.host] : platforms)
         do {
             output = try await DockerfileBuild.run(attributes: attributes, environment: environment, inputs: inputs)
         } catch let error as DockerfileError {
@@ -56,13 +58,13 @@ struct FrontendRun: Sendable {
             } else {
                 .single(references[output.results[0].id] ?? .scratch)
             }
-        return try await SBOMScan(build: build, node: node).added(
+        return try await SBOMScan(build: build, platform: platforms.first ?? .host).added(
             to: BuildResult(references: form, metadata: output.metadata), attributes: attributes,
             targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
     }
 
     private func checkAllowed(_ image: String, at sources: [BuildError.SourceLocation] = []) throws {
-        guard let refusal = node.frontends.refusal(ofImage: image) else { return }
+        guard let refusal = restrictions.refusal(ofImage: image) else { return }
         var error = BuildError(refusal)
         error.sources = sources
         throw error
@@ -136,31 +138,27 @@ extension BuildResult {
 
 /// What the Dockerfile frontend asks for, answered by the build that it works for.
 private final class Environment: FrontendEnvironment {
-    private static let imageScheme = "docker-image://"
 
     private let build: Build
-    private let node: Coordinator
+    let buildPlatforms: [Platform]
     /// An image reference means one digest for the whole build, however often it is named.
     private let resolved = Mutex<[String: ResolvedSource]>([:])
     /// Why the client's policy refused a source; the frontend passes only the error's text on.
     private let denials = Mutex<[String]>([])
 
-    init(build: Build, node: Coordinator) {
+    init(build: Build, buildPlatforms: [Platform]) {
         self.build = build
-        self.node = node
+        self.buildPlatforms = buildPlatforms
     }
 
     var denyMessages: [String] { denials.withLock { $0 } }
     var sessionID: String { build.request.session?.id ?? "" }
-    var buildPlatforms: [Platform] { node.platforms.isEmpty ? [.host] : node.platforms }
 
     func readFile(_ path: String, bytesMax: Int?, in definition: Pb_Definition) async throws -> [UInt8]? {
         let reference = try await build.load(definition, policies: [])
         do {
             return try await build.readFile(reference, path: path, range: bytesMax.map { 0..<Int64($0) })
-        } catch let error as BuildError
-            where error.message.hasSuffix("no such file or directory") && error.vertex == nil
-        {
+        } catch let error as BuildError where error.isPathNotFound {
             return nil
         }
     }
@@ -178,14 +176,13 @@ private final class Environment: FrontendEnvironment {
     func resolveImage(
         _ reference: Reference, platform: Platform, resolveMode: String, logName: String
     ) async throws -> BaseImage {
-        var query = SourceQuery(.with { $0.identifier = Self.imageScheme + "\(reference)" }, platform: platform)
+        var query = SourceQuery(Pb_SourceOp(image: reference), platform: platform)
         query.resolveMode = resolveMode
         let found = try await resolve(query, "\(reference) \(platform)", logName: logName)
-        guard found.source.identifier.hasPrefix(Self.imageScheme) else {
+        guard let name = found.source.imageName else {
             throw SourceReplaced(image: reference.description, source: found.source.identifier)
         }
         guard let digest = found.digest else { throw BuildError("\(reference): no digest") }
-        let name = String(found.source.identifier.dropFirst(Self.imageScheme.count))
         return BaseImage(try Reference(parsing: name), digest: digest, config: found.config)
     }
 

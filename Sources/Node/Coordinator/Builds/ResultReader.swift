@@ -38,7 +38,7 @@ struct ResultReader: Sendable {
         do {
             return try snapshots.tree(of: chain).resolve(Array(path.utf8), followsLast: true)
         } catch is TreeError {
-            throw BuildError("\(verb) \(path): no such file or directory")
+            throw Self.notFound(verb, path)
         }
     }
 
@@ -46,14 +46,15 @@ struct ResultReader: Sendable {
         let tree = try snapshots.tree(of: chain)
         let components = path.split(separator: "/")
         guard let node = components.isEmpty ? tree.root : tree.lookup(path) else {
-            throw BuildError("lstat \(path): no such file or directory")
+            throw Self.notFound("lstat", path)
         }
         return Self.stat(node, name: components.last.map(String.init) ?? "/")
     }
 
-    /// Whether the path names something in the tree.
-    func exists(_ path: String, in chain: LayerChain) throws -> Bool {
-        try snapshots.tree(of: chain).lookup(path) != nil
+    private static func notFound(_ verb: String, _ path: String) -> BuildError {
+        var error = BuildError("\(verb) \(path): no such file or directory")
+        error.isPathNotFound = true
+        return error
     }
 
     func list(_ path: String, pattern: String?, of chain: LayerChain) throws -> [FileStat] {

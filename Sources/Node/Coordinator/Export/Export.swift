@@ -52,9 +52,7 @@ struct Export: Sendable {
     /// What the client wants once it can look at the result.
     private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
-        return try await session().findExporters(metadata: result.metadata, references: references).map {
-            ExporterRequest(type: ExporterType($0.type), attributes: $0.attributes)
-        }
+        return try await session().findExporters(metadata: result.metadata, references: references)
     }
 
     private func export(
@@ -73,13 +71,11 @@ struct Export: Sendable {
             for warning in exporter.warnings(for: attributes, metadata: result.metadata, besideImage: besideImage) {
                 await build.warn(BuildWarning(vertex: vertex, short: warning))
             }
-            let progress: OperationContext.Progress = { [progress = build.progress] status in
-                progress.status(of: vertex, status)
-            }
+            let progress = build.progress.reporter(for: vertex)
             return try await DamagedData.retrying { isRetry in
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
-                trees = try await StatementReader(build: build, node: node).add(result, to: trees)
+                trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
                 let request = ExportRunner.Request(
                     build: build.request.identity, exporter: exporter, index: index,
                     items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
@@ -220,8 +216,9 @@ struct Export: Sendable {
     private func checkCompatibility(of exporters: [ExporterRequest]) throws(BuildError) {
         let version = build.request.compatibility
         try version.check(exporters)
+        let hasGitSource = { (graph: DefinitionGraph) in graph.vertices.contains { $0.source?.isGit == true } }
         // It let everybody write the files of repositories.
-        guard version == .release0_13, build.graphs.values.contains(where: \.hasRepositories) else { return }
+        guard version == .release0_13, build.graphs.values.contains(where: hasGitSource) else { return }
         build.progress.warn(
             "reading the compatibility-version",
             "files of git repositories have mode 0644, not 0666 as with compatibility-version \(version.rawValue); "
@@ -237,10 +234,3 @@ struct Export: Sendable {
     }
 }
 
-extension DefinitionGraph {
-    fileprivate var hasRepositories: Bool {
-        vertices.contains { vertex in
-            if case .source(let source) = vertex.operation.op { source.identifier.hasPrefix("git://") } else { false }
-        }
-    }
-}

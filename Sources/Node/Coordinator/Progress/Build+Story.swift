@@ -59,7 +59,7 @@ struct StoryNotes: Sendable {
         kinds[vertex.digest] =
             switch vertex.operation.op {
             case .exec: .run
-            case .source(let source): source.identifier.hasPrefix("docker-image://") ? .image : .source
+            case .source(let source): source.imageName != nil ? .image : .source
             default: .files
             }
     }

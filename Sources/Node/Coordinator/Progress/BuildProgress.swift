@@ -125,7 +125,7 @@ final class BuildProgress: Sendable {
         let open = state.withLock { state in
             state.order.filter { state.vertices[$0]?.started != nil && state.vertices[$0]?.completed == nil }
         }
-        for digest in open { complete(digest, isCached: false, error: "context canceled") }
+        for digest in open { complete(digest, isCached: false, error: BuildError.cancelledMessage) }
     }
 
     private func change(_ digest: Digest, _ body: (inout VertexProgress) -> Bool) {
@@ -142,6 +142,9 @@ final class BuildProgress: Sendable {
         log.append(.status(StatusProgress(status, vertex: digest, started: now, at: now)))
     }
 
+    /// Returns the callback that shows progress within a vertex.
+    func reporter(for digest: Digest) -> OperationContext.Progress { { self.status(of: digest, $0) } }
+
     // MARK: Reports
 
     func report(_ vertex: BuildReport.Vertex, for digest: Digest) {
@@ -152,7 +155,7 @@ final class BuildProgress: Sendable {
     func outcome(of digest: Digest) -> (StepRecord.Outcome, String) {
         let (vertex, report) = state.withLock { ($0.vertices[digest], $0.reports[digest]) }
         let node = report?.node ?? ""
-        guard let vertex, vertex.completed != nil, !vertex.error.hasSuffix("context canceled") else {
+        guard let vertex, vertex.completed != nil, !vertex.error.hasSuffix(BuildError.cancelledMessage) else {
             return (.unfinished, node)
         }
         guard vertex.error.isEmpty else { return (.failed, node) }

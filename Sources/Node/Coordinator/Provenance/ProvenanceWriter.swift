@@ -203,8 +203,7 @@ struct ProvenanceWriter: Sendable {
 
     /// What a source was when the build read it, as its session remembers; nil for what needs no pin, or has none.
     private func pin(of vertex: Vertex) async -> BuildFacts.Pin? {
-        guard case .source(let source) = vertex.operation.op,
-            ["docker-image://", "http://", "https://", "git://"].contains(where: source.identifier.hasPrefix),
+        guard let source = vertex.source, source.imageName != nil || source.isHTTP || source.isGit,
             !source.identifier.hasPrefix("http://buildkit-session/"), Digest(inNameOf: source) == nil
         else { return nil }
         let resolved = try? await node.metadata.resolve(

@@ -64,9 +64,8 @@ final class RequestLog: Sendable {
 
     /// Notes an image that was looked up; a layout is noted where a graph reads it.
     func note(_ source: ResolvedSource, platform: Platform) {
-        let scheme = "docker-image://"
-        guard source.source.identifier.hasPrefix(scheme), let digest = source.digest,
-            let reference = try? Reference(parsing: String(source.source.identifier.dropFirst(scheme.count)))
+        guard let name = source.source.imageName, let digest = source.digest,
+            let reference = try? Reference(parsing: name)
         else { return }
         let image = SourceRecord.Image(reference: reference, platform: platform, digest: digest)
         scopes.withLock { $0[current].images.append(image) }

@@ -12,10 +12,6 @@ struct CacheDraft: Sendable {
         /// Nanoseconds since 1970; nil if unknown.
         var created: Int64?
 
-        init(blobs: [Digest], created: Int64?) {
-            self.blobs = blobs
-            self.created = created
-        }
     }
 
     private struct LayerName: Hashable {
@@ -33,7 +29,6 @@ struct CacheDraft: Sendable {
     private var records: [CacheConfig.Record] = []
     private var recordPlaces: [RecordName: Int] = [:]
 
-    init() {}
 
     /// Adds a record; `inputs` has the keys of each input, and none of them may be empty.
     ///

@@ -73,9 +73,9 @@ struct CacheExport: Sendable {
         progress(.started(preparing))
         let held = LayerPins(node.snapshots)
         defer { held.release() }
-        var entries = try await entries(of: trees, everything: destination.hasEverything, in: held)
-        if let compression = destination.forcedCompression {
-            await load(&entries, unless: compression, in: held, progress)
+        var entries = try await entries(of: trees, everything: destination.target.mode == .max, in: held)
+        if destination.target.isCompressionForced {
+            await load(&entries, unless: destination.target.compression, in: held, progress)
         }
         let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
         progress(.done(preparing))

@@ -15,14 +15,15 @@ struct CacheExports: Sendable {
         self.build = build
         self.node = node
         self.keys = keys
+        let stores = node.cacheStores(for: build.request.session)
         destinations = try build.request.cacheExports.compactMap { option in
-            do { return try node.destination(option, of: build.request.session) } catch {
+            do { return try CacheDestination(option, stores: stores, sharesLoopback: node.dialer.sharesLoopback) } catch {
                 guard option.attributes["ignore-error"] == "true" else { throw error }
                 build.progress.warn("ignoring a failed cache export", "the cache will not be exported: \(error)")
                 return nil
             }
         }
-        for remark in destinations.flatMap(\.remarks) { build.progress.warn("checking cache exports", remark) }
+        for remark in destinations.flatMap(\.target.remarks) { build.progress.warn("checking cache exports", remark) }
     }
 
     private var export: CacheExport { CacheExport(build: build, node: node, keys: keys) }
@@ -60,7 +61,7 @@ struct CacheExports: Sendable {
                 if let ownKey { response[ownKey] = added["cache.manifest"] ?? "" }
             } catch {
                 try Task.checkCancellation()
-                guard destination.ignoresErrors else { throw error }
+                guard destination.target.ignoresErrors else { throw error }
                 build.progress.warn("ignoring a failed cache export", "the cache was not exported: \(error)")
             }
         }
@@ -75,10 +76,7 @@ struct CacheExports: Sendable {
                 var trees = try await build.trees(of: result)
                 // Replaces the layers that were quarantined, which would otherwise be left out.
                 if isRetry { trees = try await build.fetch(trees, in: held) }
-                return try await export.write(trees, to: destination) {
-                    [progress = build.progress] status in
-                    progress.status(of: vertex, status)
-                }
+                return try await export.write(trees, to: destination, progress: build.progress.reporter(for: vertex))
             }
         }
     }

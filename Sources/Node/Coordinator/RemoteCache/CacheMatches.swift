@@ -10,13 +10,9 @@ struct CacheMatches: Sendable {
     /// Keys by which an input is known.
     struct Term: Sendable, Hashable {
         /// Which part of the input counts; empty for all.
-        var selector: String
+        var selector = ""
         var records: Set<Int>
 
-        init(selector: String = "", records: Set<Int>) {
-            self.selector = selector
-            self.records = records
-        }
     }
 
     let config: CacheConfig

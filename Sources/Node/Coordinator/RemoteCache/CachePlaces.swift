@@ -8,32 +8,43 @@ internal import RemoteCache
 
 /// One `--cache-to`, checked.
 struct CacheDestination: Sendable {
-    /// What progress calls the export (the words of BuildKit).
-    var title: String
-    /// Whether the records go into the images' own configs; nothing is written beside them then.
-    var isInline = false
-    /// Whether the results of all steps are written, and not only those whose layers are in the result (`mode=max`).
-    var hasEverything = false
-    /// Whether the build is a success without the cache.
-    var ignoresErrors = false
-    /// How also those layers are packed that come packed otherwise; nil when they stay as they are.
-    var forcedCompression: LayerCompression?
-    /// Whether only this node reaches the place: a directory of the client's.
-    var isCoordinatorOnly = false
-    /// The cache as the client has named it.
-    var option: CacheOption
-    /// What of the client's wishes has no effect, in words for it.
-    var remarks: [String] = []
-    var open: @Sendable () throws -> any CacheWriter
+    let option: CacheOption
+    let target: CacheTarget
+    /// Whether only this node reaches the backend: a client directory, or a server on loopback.
+    let isCoordinatorOnly: Bool
+    private let stores: CacheStores
+
+    /// Validates the option, before anything runs for it.
+    init(_ option: CacheOption, stores: CacheStores, sharesLoopback: Bool) throws {
+        (self.option, self.stores) = (option, stores)
+        target = try CacheTarget(exporting: option)
+        isCoordinatorOnly = target.place.isOfClient || target.place.isOnLoopback && !sharesLoopback
+    }
+
+    /// The name of the export's vertex, as in BuildKit.
+    var title: String { target.place.exportTitle }
+    /// Whether the records go into the image configs, with nothing written elsewhere.
+    var isInline: Bool { target.place == .inline }
+
+    func open() throws -> any CacheWriter {
+        guard let writer = try stores.writer(to: target) else {
+            throw BuildError("a cache of type \(option.type) has no backend to write to")
+        }
+        return writer
+    }
 }
 
 /// The places that `--cache-from` and `--cache-to` name.
 extension Coordinator {
+    func cacheStores(for session: (any ClientSession)?) -> CacheStores {
+        CacheStores(registry: exports.runner.registry, session: session)
+    }
+
     /// Caches that a build reads.
     func imports(
         _ options: [CacheOption], session: (any ClientSession)?, keys: VertexKeys, progress: BuildProgress
     ) -> CacheImports {
-        let stores = CacheStores(registry: exports.runner.registry, session: session)
+        let stores = cacheStores(for: session)
         let places = options.map { option in
             CacheImports.Place(
                 name: option.attributes["ref"] ?? option.attributes["src"] ?? option.type,
@@ -42,24 +53,7 @@ extension Coordinator {
         return CacheImports(places, keys: keys, node: self, progress: progress)
     }
 
-    /// Checks a `--cache-to`, before anything runs for it.
-    func destination(_ option: CacheOption, of session: (any ClientSession)?) throws -> CacheDestination {
-        let target = try CacheTarget(exporting: option)
-        let stores = CacheStores(registry: exports.runner.registry, session: session)
-        return CacheDestination(
-            title: target.place.exportTitle, isInline: target.place == .inline, hasEverything: target.mode == .max,
-            ignoresErrors: target.ignoresErrors,
-            forcedCompression: target.isCompressionForced ? target.compression : nil,
-            isCoordinatorOnly: target.place.isOfClient || target.place.isOnLoopback && !dialer.sharesLoopback, option: option,
-            remarks: target.remarks
-        ) {
-            guard let writer = try stores.writer(to: target) else {
-                throw BuildError("a cache of type \(option.type) has no place of its own")
-            }
-            return writer
-        }
     }
-}
 
 extension CacheTarget.Place {
     fileprivate var isOfClient: Bool { if case .directory = self { true } else { false } }

@@ -76,11 +76,9 @@ actor VertexKeys {
     }
 
     private func findOperations(of vertex: Vertex) async -> [BuildKitKey] {
-        guard case .source(let source) = vertex.operation.op else { return BuildKitKey(of: vertex).map { [$0] } ?? [] }
-        if source.identifier.hasPrefix("git://") { return await findRepository(source) }
-        guard source.identifier.hasPrefix("docker-image://") || source.identifier.hasPrefix("oci-layout://") else {
-            return []
-        }
+        guard let source = vertex.source else { return BuildKitKey(of: vertex).map { [$0] } ?? [] }
+        if source.isGit { return await findRepository(source) }
+        guard source.isImage else { return [] }
         let platform = vertex.platform ?? .host
         // The build has resolved it before: the answer is known, and a failure is not this one's to tell.
         guard
@@ -163,10 +161,7 @@ actor VertexKeys {
 
 extension Solver.View {
     /// Whether its files count and are not known yet.
-    var isUnreadSource: Bool {
-        guard key == nil, case .source(let source) = vertex.operation.op else { return false }
-        return !source.identifier.hasPrefix("docker-image://") && !source.identifier.hasPrefix("oci-layout://")
-    }
+    var isUnreadSource: Bool { key == nil && vertex.source?.isImage == false }
 
     /// Whether its outputs have these layers and no others, by the digests of their archives.
     func isMade(of outputs: [Int: [Digest]]) -> Bool {
@@ -178,10 +173,7 @@ extension Solver.View {
     }
 
     /// Whether it is a directory of the client's.
-    var isDirectoryOfClient: Bool {
-        guard case .source(let source) = vertex.operation.op else { return false }
-        return source.identifier.hasPrefix("local://")
-    }
+    var isDirectoryOfClient: Bool { vertex.source?.identifier.hasPrefix("local://") == true }
 }
 
 extension [VertexID: Solver.View] {

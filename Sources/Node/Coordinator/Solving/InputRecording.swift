@@ -86,9 +86,7 @@ struct InputRecording: Sendable {
 
     /// The tree of a directory, repository or download, if it is on this node.
     private func files(of vertex: Vertex) -> LayerChain? {
-        guard case .source(let source) = vertex.operation.op,
-            !["docker-image://", "oci-layout://"].contains(where: source.identifier.hasPrefix),
-            let chain = outcomes[vertex.digest]?.result?.outputs.first ?? nil
+        guard vertex.source?.isImage == false, let chain = outcomes[vertex.digest]?.result?.outputs.first ?? nil
         else { return nil }
         return chain.layers.allSatisfy { snapshots.contains($0.id) } ? chain : nil
     }

@@ -7,12 +7,8 @@ internal import Solver
 /// Git repositories: the home node finds the commit, which names the tree for the whole cluster, and fetches it unless
 /// another node has it.
 extension SourceIdentification {
-    private static let scheme = "git://"
 
-    static func repository(of vertex: Vertex) -> Pb_SourceOp? {
-        guard case .source(let source) = vertex.operation.op, source.identifier.hasPrefix(scheme) else { return nil }
-        return source
-    }
+    static func repository(of vertex: Vertex) -> Pb_SourceOp? { vertex.source.flatMap { $0.isGit ? $0 : nil } }
 
     /// Asks the remote with the client's login, or brings the bundle that the client names in its place.
     func admit(

@@ -10,13 +10,12 @@ internal import Solver
 /// Vertices and records are shared by all builds that have them; so each build asks for its sources itself, before it
 /// shares anything.
 extension SourceIdentification {
-    private static let scheme = "docker-image://"
 
     /// Asks for all images and git refs of a graph with the build's own login, those that its session asked for aside.
     ///
     /// - Throws: `SolveFailure` of the first one that is refused.
     func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws {
-        let sources = graph.vertices.filter { Self.image(of: $0) != nil || Self.repository(of: $0) != nil }
+        let sources = graph.vertices.filter { $0.source?.imageName != nil || Self.repository(of: $0) != nil }
         guard !sources.isEmpty else { return }
         try await withThrowingTaskGroup(of: Void.self) { group in
             for vertex in sources {
@@ -34,9 +33,9 @@ extension SourceIdentification {
         do {
             if let source = Self.repository(of: vertex) {
                 try await admit(source, session, report)
-            } else if let source = Self.image(of: vertex) {
+            } else if let source = vertex.source, let name = source.imageName {
                 _ = try await images.digest(
-                    of: try Reference(parsing: String(source.identifier.dropFirst(Self.scheme.count))),
+                    of: try Reference(parsing: name),
                     mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
                     credentials: SessionCredentials(session), progress: report)
             }
@@ -48,22 +47,17 @@ extension SourceIdentification {
         }
     }
 
-    private static func image(of vertex: Vertex) -> Pb_SourceOp? {
-        guard case .source(let source) = vertex.operation.op, source.identifier.hasPrefix(scheme) else { return nil }
-        return source
-    }
 
     /// The vertex with the digest that its tag had when it was keyed: the tag may mean something else by now.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
-        guard let source = Self.image(of: vertex),
-            var reference = try? Reference(parsing: String(source.identifier.dropFirst(Self.scheme.count))),
+        guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
             reference.digest == nil,
             let digest = try? await images.digest(of: reference, credentials: SessionCredentials(session))
         else { return vertex }
         reference.digest = digest
         var operation = vertex.operation
-        operation.source.identifier = Self.scheme + reference.description
+        operation.source.identifier = Pb_SourceOp.registryScheme + reference.description
         return Vertex(
             digest: vertex.digest, bytes: vertex.bytes, operation: operation, inputs: vertex.inputs,
             metadata: vertex.metadata)

@@ -38,7 +38,7 @@ struct SourceIdentification: Sendable {
     func identify(
         _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
     ) async throws -> Identity {
-        guard case .source(let source) = vertex.operation.op else {
+        guard let source = vertex.source else {
             throw VertexFailure("invalid LLB: op \(vertex.digest) is no source")
         }
         let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
@@ -196,10 +196,7 @@ struct SourceIdentification: Sendable {
 
 extension Vertex {
     /// Whether the op is a source that only the home node can read; it ends with its identification.
-    var isReadByCoordinator: Bool {
-        guard case .source(let source) = operation.op else { return false }
-        return !["docker-image://", "git://"].contains { source.identifier.hasPrefix($0) }
-    }
+    var isReadByCoordinator: Bool { source.map { $0.imageName == nil && !$0.isGit } ?? false }
 
     /// The platform that the op asks for; nil when it asks for none.
     var platform: Platform? {

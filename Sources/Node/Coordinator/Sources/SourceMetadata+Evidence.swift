@@ -9,8 +9,7 @@ extension SourceMetadata {
         for query: SourceQuery, to resolved: inout ResolvedSource, session: (any ClientSession)?
     ) async throws {
         let source = query.source
-        if let types = query.attestedTypes, source.identifier.hasPrefix(Self.imageScheme) {
-            let name = String(source.identifier.dropFirst(Self.imageScheme.count))
+        if let types = query.attestedTypes, let name = source.imageName {
             let mode = query.resolveMode.isEmpty ? source.attrs["image.resolvemode"] : query.resolveMode
             let chain = try await images.attestationChain(
                 of: try Reference(parsing: name), platform: query.platform ?? .host,
@@ -24,7 +23,7 @@ extension SourceMetadata {
             }
             resolved.attestations = chain
         }
-        if let request = query.hashRequest, ["http://", "https://"].contains(where: source.identifier.hasPrefix) {
+        if let request = query.hashRequest, source.isHTTP {
             // A checksum in the definition was believed so far; the bytes themselves are needed now.
             let file = try await downloads.resolve(
                 source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
@@ -36,5 +35,4 @@ extension SourceMetadata {
         }
     }
 
-    private static let imageScheme = "docker-image://"
 }
