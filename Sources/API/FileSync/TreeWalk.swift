@@ -1,6 +1,7 @@
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import PathPatterns
 internal import Protos
 
 /// Walks a tree in component order and describes each entry that a filter allows.
@@ -135,4 +136,32 @@ struct InodeID: Hashable {
     let number: UInt64
 
     init(_ file: Glibc.stat) { (device, number) = (UInt64(file.st_dev), UInt64(file.st_ino)) }
+}
+
+/// Which entries of a tree are sent: include and exclude patterns, with links followed into more includes.
+struct PathFilter: Sendable {
+    /// Nil includes everything.
+    private let includes: PatternMatcher?
+    private let excludes: PatternMatcher?
+
+    /// Paths in `follow` are included with every symbolic link on their way, and what those lead to.
+    init(includes: [String], excludes: [String], follow: [String], root: DirectoryHandle) throws {
+        var patterns = includes
+        if !follow.isEmpty { patterns += try SymlinkFollower.resolve(follow, below: root) }
+        // A pattern that is the root itself includes everything.
+        let isAll = patterns.isEmpty || patterns.contains(".")
+        self.includes = isAll ? nil : try PatternMatcher(patterns)
+        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes)
+    }
+
+    func allows(_ path: String) -> Bool {
+        (includes?.matches(path) ?? true) && !(excludes?.matches(path) ?? false)
+    }
+
+    /// Whether anything below the directory `path` may be allowed.
+    func mayAllowBelow(_ path: String) -> Bool {
+        if let includes, !includes.matches(path), !includes.mayMatchBelow(path) { return false }
+        if let excludes, excludes.matches(path), !excludes.mayNegateBelow(path) { return false }
+        return true
+    }
 }

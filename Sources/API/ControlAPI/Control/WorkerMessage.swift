@@ -1,7 +1,7 @@
-internal import Protos
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// A node in BuildKit's worker records.
@@ -42,5 +42,16 @@ enum WorkerMessage {
             $0.osversion = platform.osVersion ?? ""
             $0.osfeatures = platform.osFeatures ?? []
         }
+    }
+}
+
+/// The version that clients see.
+package enum APIRelease {
+    /// The release of BuildKit whose API nodes have, with the node's own version behind the `+`.
+    ///
+    /// Clients choose what they ask for by this number: docker/build-push-action adds provenance from 0.11 on.
+    package static func text(ofNode version: String) -> String {
+        let own = version.map { $0.isASCII && ($0.isLetter || $0.isNumber || $0 == ".") ? $0 : "-" }
+        return "v0.32.0+peerbuild." + String(own)
     }
 }

@@ -1,9 +1,10 @@
-internal import Protos
 internal import Foundation
+internal import FoundationEssentials
 internal import GRPCCore
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// A failed build as BuildKit's clients read it: a status with JSON details, in trailers of bounded size.
@@ -221,5 +222,52 @@ private struct SourceDetail: Encodable {
             line = position.line
             character = position.character == 0 ? nil : position.character
         }
+    }
+}
+
+/// `errdefs.Solve`: the op that failed, by which debuggers find their place in the build, with ids of the trees that it was
+/// given and left behind, which they mount in containers.
+enum FailedStepDetail {
+    /// Largest op that is sent: one that makes a file has all of it.
+    private static let operationBytesMax = 32 << 10
+
+    /// The detail in protobuf's JSON form; nil when the op is too large.
+    static func json(_ step: BuildError.FailedStep) -> Data? {
+        let bytes: [UInt8]? = try? step.operation.serializedBytes()
+        guard let bytes, bytes.count <= operationBytesMax, let text = try? step.operation.jsonUTF8Data(),
+            let operation = try? JSONSerialization.jsonObject(with: text)
+        else { return nil }
+        var detail: [String: Any] = [
+            "op": operation, "inputIDs": step.inputIDs, "mountIDs": step.mountIDs, "description": step.description,
+        ]
+        // Numbers of 64 bits are texts in this form.
+        if let input = step.unreadInput {
+            detail["cache"] = ["index": String(input)]
+        } else if let action = step.failedAction {
+            detail["file"] = ["index": String(action)]
+        }
+        return try? JSONSerialization.data(withJSONObject: detail, options: [.sortedKeys, .withoutEscapingSlashes])
+    }
+}
+
+/// Cuts a source file to the lines that an error message shows, with the line numbers kept.
+enum SourceExcerpt {
+    /// Longest line that is sent, in bytes.
+    static let lineBytesMax = 256
+    /// Files up to this size are sent whole.
+    static let wholeBytesMax = 2 << 10
+
+    /// Blanks the lines before and drops those after `first...last` (counted from 1) with `context` lines around.
+    static func of(_ data: Data, first: Int, last: Int, context: Int) -> Data {
+        guard data.count > wholeBytesMax else { return data }
+        var excerpt = Data()
+        var number = 0
+        for line in data.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false) {
+            number += 1
+            if number > last + context { break }
+            if number > 1 { excerpt.append(UInt8(ascii: "\n")) }
+            if number >= first - context { excerpt.append(line.prefix(lineBytesMax)) }
+        }
+        return excerpt
     }
 }

@@ -1,8 +1,10 @@
-internal import Protos
+internal import FileSync
 internal import FoundationEssentials
 internal import GRPCCore
-internal import LLB
 internal import Interfaces
+internal import LLB
+internal import OCI
+internal import Protos
 internal import SwiftProtobuf
 internal import Telemetry
 
@@ -126,5 +128,138 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         return try await cancelledByClient(context, shutdown) {
             try await builds.build(reference, within: BuildRegistry.gatewayPatience)
         }
+    }
+}
+
+/// Reading of what a reference holds; each call executes what the reference needs.
+extension GatewayService {
+    func readFile(
+        request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadFileRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReadFileResponse> {
+        let message = request.message
+        return try await serve(request, context) { build, handle in
+            let range = try message.hasRange ? Self.range(message.range) : nil
+            let bytes = try await handle.readFile(
+                try build.borrowed(message.ref), path: message.filePath, range: range)
+            guard bytes.count < APIServer.messageBytesMax else {
+                throw BuildError(
+                    "\(message.filePath) has \(bytes.count) bytes, more than a message takes; read it in ranges")
+            }
+            return .with { $0.data = Data(bytes) }
+        }
+    }
+
+    func readDir(
+        request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadDirRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReadDirResponse> {
+        let message = request.message
+        return try await serve(request, context) { build, handle in
+            let entries = try await handle.readDirectory(
+                try build.borrowed(message.ref), path: message.dirPath,
+                pattern: message.includePattern.isEmpty ? nil : message.includePattern)
+            return .with { $0.entries = entries.map(StatMessage.stat) }
+        }
+    }
+
+    func statFile(
+        request: ServerRequest<Moby_Buildkit_V1_Frontend_StatFileRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_StatFileResponse> {
+        let message = request.message
+        return try await serve(request, context) { build, handle in
+            let stat = try await handle.stat(try build.borrowed(message.ref), path: message.path)
+            return .with { $0.stat = StatMessage.stat(stat) }
+        }
+    }
+
+    static func range(_ message: Moby_Buildkit_V1_Frontend_FileRange) throws -> Range<Int64> {
+        let (end, overflow) = message.offset.addingReportingOverflow(message.length)
+        guard message.offset >= 0, message.length >= 0, !overflow else {
+            throw BuildError("the range of \(message.length) bytes at \(message.offset) is not valid")
+        }
+        return message.offset..<end
+    }
+}
+
+/// What a source is now: digests and image configs.
+extension GatewayService {
+    func resolveSourceMeta(
+        request: ServerRequest<Moby_Buildkit_V1_Frontend_ResolveSourceMetaRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ResolveSourceMetaResponse> {
+        let message = request.message
+        let policies = try SourcePolicyMessage.policies(message.sourcePolicies)
+        return try await serve(request, context) { _, handle in
+            let query = try SourceMetaMessage.query(message)
+            return SourceMetaMessage.response(try await handle.resolveSource(query, policies: policies))
+        }
+    }
+
+    func resolveImageConfig(
+        request: ServerRequest<Moby_Buildkit_V1_Frontend_ResolveImageConfigRequest>, context: ServerContext
+    ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ResolveImageConfigResponse> {
+        let message = request.message
+        let policies = try SourcePolicyMessage.policies(message.sourcePolicies)
+        var query = SourceQuery(
+            Self.source(of: message), platform: message.hasPlatform ? Platform(message.platform) : nil)
+        query.resolveMode = message.resolveMode
+        return try await serve(request, context) { [query] _, handle in
+            let resolved = try await handle.resolveSource(query, policies: policies)
+            guard resolved.source.isImage else {
+                throw BuildError(
+                    "ref mutated by policy to non-image: \(query.source.identifier) -> \(resolved.source.identifier)")
+            }
+            return .with {
+                $0.digest = resolved.digest?.description ?? ""
+                $0.config = Data(resolved.config)
+                let identifier = resolved.source.identifier
+                $0.ref = identifier.firstRange(of: "://").map { String(identifier[$0.upperBound...]) } ?? identifier
+            }
+        }
+    }
+
+    /// Type 1 is an OCI layout that the session offers, anything else a registry.
+    private static func source(of message: Moby_Buildkit_V1_Frontend_ResolveImageConfigRequest) -> Pb_SourceOp {
+        .with {
+            guard message.resolverType == 1 else {
+                $0.identifier = "docker-image://" + message.ref
+                return
+            }
+            $0.identifier = "oci-layout://" + message.ref
+            $0.attrs["oci.store"] = message.storeID
+            if !message.sessionID.isEmpty { $0.attrs["oci.session"] = message.sessionID }
+        }
+    }
+}
+
+/// A file's metadata in fsutil's form: base name, Go's mode bits.
+enum StatMessage {
+    static func stat(_ stat: FileStat) -> Fsutil_Types_Stat {
+        .with {
+            $0.path = stat.path.split(separator: "/").last.map(String.init) ?? "/"
+            $0.mode = GoFileMode.fromStat(stat.mode)
+            $0.uid = stat.uid
+            $0.gid = stat.gid
+            $0.size = stat.size
+            $0.modTime = stat.modified
+            $0.linkname = stat.linkName
+            $0.devmajor = stat.deviceMajor
+            $0.devminor = stat.deviceMinor
+            $0.xattrs = stat.xattrs.mapValues { Data($0) }
+        }
+    }
+}
+
+/// A frontend's warning as it comes over the wire.
+enum WarningMessage {
+    static func warning(_ message: Moby_Buildkit_V1_Frontend_WarnRequest) throws(RPCError) -> BuildWarning {
+        guard let vertex = Digest(message.digest) else {
+            throw RPCError(code: .invalidArgument, message: "'\(message.digest)' is not a digest")
+        }
+        var warning = BuildWarning(vertex: vertex, short: String(decoding: message.short, as: UTF8.self))
+        warning.level = Int(message.level)
+        warning.detail = message.detail.map { String(decoding: $0, as: UTF8.self) }
+        warning.url = message.url
+        warning.source = message.hasInfo ? message.info : nil
+        warning.ranges = message.ranges
+        return warning
     }
 }

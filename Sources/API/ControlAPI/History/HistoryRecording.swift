@@ -1,9 +1,10 @@
-internal import Protos
 internal import Foundation
 internal import GRPCCore
+internal import Interfaces
+internal import LLB
 internal import Logging
 internal import OCI
-internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
@@ -238,6 +239,72 @@ final class HistoryRecording: Sendable {
             } else {
                 draft.record.results[platform, default: .init()].attestations.append(descriptor)
             }
+        }
+    }
+}
+
+/// Why a build failed, as its record keeps it: with all details, and with the places in its sources as a stack, which clients
+/// print for debugging.
+enum RecordedError {
+    /// The name as BuildKit spells it.
+    static let mediaType = "application/vnd.googeapis.google.rpc.status+proto"
+    private static let stackType = "github.com/moby/buildkit/stack.Stack+json"
+
+    // swift-format-ignore: AlwaysUseLowerCamelCase
+    private struct Frame: Encodable {
+        var Name: String
+        var File: String
+        var Line: Int32
+    }
+
+    private struct Stack: Encodable {
+        var frames: [Frame]
+        var cmdline = ["peerbuild"]
+    }
+
+    static func status(of error: any Error) -> Google_Rpc_Status {
+        var status = BuildFailure.status(of: error)
+        guard let error = error as? BuildError else { return status }
+        let name = error.step?.description["llb.customname"] ?? error.vertex?.description ?? "build"
+        let frames = error.sources.map {
+            Frame(Name: name, File: $0.info.filename, Line: $0.ranges.first?.start.line ?? 0)
+        }
+        guard !frames.isEmpty, let stack = try? JSONEncoder().encode(Stack(frames: frames)) else { return status }
+        status.details.append(
+            .with {
+                $0.typeURL = stackType
+                $0.value = stack
+            })
+        return status
+    }
+}
+
+/// How many steps a build had, and how they ended.
+struct StepCounts {
+    private struct Step {
+        var isCached = false
+        var isCompleted = false
+    }
+
+    private var steps: [Digest: Step] = [:]
+    private(set) var warnings = 0
+    /// The last step that failed by itself; those before it may have been without consequence, such as the import of a cache.
+    private(set) var failed: VertexProgress?
+
+    var total: Int { steps.count }
+    var cached: Int { steps.values.count { $0.isCached } }
+    var completed: Int { steps.values.count { $0.isCompleted } }
+
+    mutating func note(_ event: BuildEvent) {
+        switch event {
+        case .vertex(let vertex):
+            var step = steps[vertex.digest] ?? Step()
+            step.isCached = step.isCached || vertex.isCached
+            step.isCompleted = step.isCompleted || vertex.completed != nil
+            steps[vertex.digest] = step
+            if !vertex.error.isEmpty, vertex.error != BuildError.cancelledMessage { failed = vertex }
+        case .warning: warnings += 1
+        case .status, .log: break
         }
     }
 }

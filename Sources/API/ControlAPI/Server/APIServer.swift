@@ -1,7 +1,8 @@
 internal import GRPCCore
 internal import GRPCTransport
-package import Logging
 package import Interfaces
+package import Logging
+internal import Synchronization
 
 /// Serves a node's clients: BuildKit's Control, LLBBridge and session tunnel, gRPC health and `peerbuild.v1.Cluster`.
 package final class APIServer: Sendable {
@@ -156,5 +157,55 @@ package final class APIServer: Sendable {
         } catch {
             throw .cannotListen(socket.address, call: error.call, reason: error.reason)
         }
+    }
+}
+
+/// Why a node can't serve its clients.
+package enum APIServerError: Error, Hashable, Sendable, CustomStringConvertible {
+    case badAddress(String, reason: String)
+    case exposed(APIAddress)
+    case inUse(APIAddress)
+    case cannotListen(APIAddress, call: String, reason: String)
+    case unreadableTLSFile(option: String, path: String, reason: String)
+    case stopped(APIAddress, reason: String)
+
+    package var description: String {
+        switch self {
+        case .badAddress(let text, let reason): "address '\(text)' is not valid: \(reason)"
+        case .exposed(let address):
+            """
+            \(address) can be reached by other machines and would accept builds from anyone; give --tlscacert, --tlscert \
+            and --tlskey, or --insecure if the network is trusted
+            """
+        case .inUse(let address): "\(address) is in use by another process; stop that one or choose another --addr"
+        case .cannotListen(let address, let call, let reason): "cannot listen on \(address): \(call): \(reason)"
+        case .unreadableTLSFile(let option, let path, let reason): "\(option) '\(path)': \(reason)"
+        case .stopped(let address, let reason): "serving \(address) ended: \(reason)"
+        }
+    }
+}
+
+/// Logs failed TLS handshakes and dropped connections of clients, each reason at most once a minute.
+final class HandshakeLog: Sendable {
+    private static let period = Duration.seconds(60)
+
+    private let logger: Logger
+    /// By reason, of which OpenSSL and the kernel have a fixed set.
+    private let reasons = Mutex<[String: (logged: ContinuousClock.Instant, suppressed: Int)]>([:])
+
+    init(logger: Logger) { self.logger = logger }
+
+    func log(_ event: String, client: String, reason: String) {
+        let suppressed = reasons.withLock { reasons -> Int? in
+            if let last = reasons[reason], .now < last.logged + Self.period {
+                reasons[reason]?.suppressed += 1
+                return nil
+            }
+            return reasons.updateValue((.now, 0), forKey: reason)?.suppressed ?? 0
+        }
+        guard let suppressed else { return }
+        logger.warning(
+            "\(event)",
+            metadata: ["client": "\(client)", "reason": "\(reason)", "suppressed": "\(suppressed)"])
     }
 }

@@ -90,3 +90,18 @@ private struct StreamClosed: Error {
     /// What the stream said; of interest only when the other side ended the call as if all were well.
     let cause: any Error
 }
+
+/// Cuts what is written into pieces that fit a message.
+struct PieceSink: ByteSink {
+    let pieceBytesMax: Int
+    let send: @Sendable (ArraySlice<UInt8>) async throws -> Void
+
+
+    func write(_ bytes: [UInt8]) async throws {
+        var rest = bytes[...]
+        while !rest.isEmpty {
+            try await send(rest.prefix(pieceBytesMax))
+            rest = rest.dropFirst(pieceBytesMax)
+        }
+    }
+}

@@ -1,9 +1,9 @@
-internal import Protos
 internal import GRPCCore
 internal import GRPCTransport
+internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Interfaces
+internal import Protos
 package import Telemetry
 
 /// The places where a server's builds show beside its log.
@@ -137,5 +137,20 @@ struct BuildWatch: Sendable {
         facts["cached"] = steps.map { "\($0.cached)" }
         facts["error"] = failure.map { RecordedAttributes.withoutLogins($0.message) }
         return facts
+    }
+}
+
+/// OTLP's `TraceService`: clients hand their own spans to the node, which passes them on to its collector.
+struct TraceService: RegistrableRPCService {
+    let spans: SpanQueue
+
+    func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
+        router.registerHandler(
+            forMethod: MethodDescriptor(fullyQualifiedService: SpanQueue.grpcService, method: SpanQueue.grpcMethod),
+            deserializer: RawMessages(), serializer: RawMessages()
+        ) { [spans] request, _ in
+            spans.forward(try await ServerRequest(stream: request).message)
+            return StreamingServerResponse(single: ServerResponse<[UInt8]>(message: []))
+        }
     }
 }

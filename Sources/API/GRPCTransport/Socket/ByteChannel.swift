@@ -1,4 +1,5 @@
 internal import GRPCCore
+internal import Synchronization
 
 /// A connection as bytes in both directions: one task reads, another one writes.
 ///
@@ -56,5 +57,17 @@ extension HTTP2Connection {
             return failure.text
         }
         close(RPCError(code: .unavailable, message: "the connection ended" + (reason.map { ": \($0)" } ?? "")))
+    }
+}
+
+/// Why a connection broke: of its two directions the first one to fail knows.
+final class FirstFailure: Sendable {
+    private let first = Mutex<String?>(nil)
+
+    var text: String? { first.withLock { $0 } }
+
+    func note(_ error: any Error) {
+        guard !(error is CancellationError) else { return }
+        first.withLock { if $0 == nil { $0 = "\(error)" } }
     }
 }

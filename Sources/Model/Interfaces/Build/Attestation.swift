@@ -1,3 +1,5 @@
+package import OCI
+
 /// What somebody states about a platform's tree, such as its provenance or its SBOM; exported beside the tree.
 package struct Attestation: Sendable {
     /// How its contents are to be read.
@@ -48,4 +50,33 @@ package struct Attestation: Sendable {
 
     /// Whether it belongs only in images that are stored or pushed, not in files that go to the client.
     package var isInlineOnly: Bool { metadata["inline-only"] == Array("true".utf8) }
+}
+
+/// The documents by which a client checks what is attested about an image: index, attestations, signature.
+package struct AttestationChain: Sendable {
+    /// One document, byte for byte.
+    package struct Blob: Sendable {
+        package var descriptor: Descriptor
+        package var bytes: [UInt8]
+
+        package init(descriptor: Descriptor, bytes: [UInt8]) {
+            self.descriptor = descriptor
+            self.bytes = bytes
+        }
+    }
+
+    /// The image's index.
+    package var root: Digest
+    /// The manifest for the platform; it is not among the blobs, as its digest is enough.
+    package var image: Digest
+    /// Nil when nothing is attested.
+    package var attestations: Digest?
+    /// What signs the attestations, if anything does.
+    package var signature: Digest?
+    package var blobs: [Blob] = []
+
+    package init(root: Digest, image: Digest) {
+        self.root = root
+        self.image = image
+    }
 }

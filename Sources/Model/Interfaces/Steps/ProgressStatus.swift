@@ -1,3 +1,5 @@
+internal import Synchronization
+
 /// The progress of one item within a step, such as a blob download or a wait.
 package struct ProgressStatus: Hashable, Sendable {
     /// The text that clients display; a later status with the same id replaces this one.
@@ -22,4 +24,54 @@ package struct ProgressStatus: Hashable, Sendable {
 
     /// An item without counters that has completed.
     package static func done(_ id: String) -> ProgressStatus { ProgressStatus(id, isDone: true) }
+}
+
+/// Tells clients what a step waits for, as a line of its progress.
+package enum WaitNotice {
+    /// Waits that end sooner are nobody's business.
+    package static let patience = Duration.seconds(1)
+
+    /// Runs `body`, which calls its argument once the wait is over; the end of `body` is the latest end of the wait.
+    package static func during<Value: Sendable>(
+        _ reason: String, _ progress: @escaping OperationContext.Progress,
+        _ body: (_ isOver: @escaping @Sendable () -> Void) async throws -> Value
+    ) async throws -> Value {
+        let line = Line(reason: reason, progress: progress)
+        // Cancelled with the end of this scope.
+        async let _: Void = line.showLater()
+        defer { line.end() }
+        return try await body { line.end() }
+    }
+
+    /// The line, which is shown at most once, and ended only if it was shown.
+    private final class Line: Sendable {
+        private enum State {
+            case hidden, shown, ended
+        }
+
+        private let reason: String
+        private let progress: OperationContext.Progress
+        private let state = Mutex(State.hidden)
+
+        init(reason: String, progress: @escaping OperationContext.Progress) {
+            self.reason = reason
+            self.progress = progress
+        }
+
+        func showLater() async {
+            guard (try? await Task.sleep(for: WaitNotice.patience)) != nil else { return }
+            state.withLock { state in
+                guard state == .hidden else { return }
+                state = .shown
+                progress(.started(reason))
+            }
+        }
+
+        func end() {
+            state.withLock { state in
+                if state == .shown { progress(.done(reason)) }
+                state = .ended
+            }
+        }
+    }
 }

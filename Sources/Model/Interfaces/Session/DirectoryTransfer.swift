@@ -32,3 +32,37 @@ package struct DirectoryRequest: Sendable, Hashable {
         self.comparison = comparison
     }
 }
+
+/// What a sync of a directory changed.
+package struct DirectoryChanges: Sendable, Hashable {
+    /// Entries created, replaced or removed.
+    package var entries: Int
+    /// Bytes of file content received.
+    package var bytes: Int64
+
+    package init(entries: Int, bytes: Int64) {
+        self.entries = entries
+        self.bytes = bytes
+    }
+}
+
+/// A whole result that is sent to a client's directory.
+package struct SentDirectory: Sendable, Hashable {
+    package var path: String
+    /// Nanoseconds since 1970 that entries get as their time, by the first component of their path.
+    ///
+    /// That of the empty name is for all others; without either they keep theirs.
+    package var times: [String: Int64]
+
+    package init(path: String, times: [String: Int64] = [:]) {
+        self.path = path
+        self.times = times
+    }
+}
+
+/// Sends trees in the protocol of `relayDirectory`, one packet a piece: from a node that is not the client's own.
+package protocol TreeSender: Sendable {
+    func send(
+        _ directory: SentDirectory, to client: any ByteDuplex, progress: @escaping @Sendable (_ bytes: Int64) -> Void
+    ) async throws
+}

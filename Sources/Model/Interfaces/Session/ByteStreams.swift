@@ -7,3 +7,8 @@ package protocol ByteDuplex: AnyObject, Sendable {
     func finishWriting() async
     func close()
 }
+
+/// Where bytes go, one piece after the other; `write` waits while the receiver is slower.
+package protocol ByteSink: Sendable {
+    func write(_ bytes: [UInt8]) async throws
+}

@@ -1,0 +1,229 @@
+internal import GRPCCore
+
+/// One field of a header list; names are lower case.
+struct HeaderField: Hashable, Sendable {
+    var name: String
+    var value: String
+
+    init(_ name: String, _ value: String) {
+        self.name = name
+        self.value = value
+    }
+
+    /// What the field counts towards the limit of a list (RFC 9113, section 6.5.2).
+    static let overheadBytes = 32
+}
+
+extension [HeaderField] {
+    /// The first value of that name.
+    subscript(_ name: String) -> String? { first { $0.name == name }?.value }
+
+    /// The fields that are the application's, as metadata.
+    var metadata: Metadata {
+        var metadata = Metadata()
+        metadata.reserveCapacity(count)
+        for field in self where !HeaderNames.isTransports(field.name) {
+            guard field.name.hasSuffix("-bin") else {
+                metadata.addString(field.value, forKey: field.name)
+                continue
+            }
+            // Base64, with or without padding; several values may share a field.
+            for part in field.value.split(separator: ",", omittingEmptySubsequences: false) {
+                let text = part.filter { $0 != " " && $0 != "=" }
+                metadata.addString(String(text), forKey: field.name)
+            }
+        }
+        return metadata
+    }
+
+    /// Adds metadata, without the names that the transport gives itself.
+    ///
+    /// - Throws: an `RPCError` for a value that no header can carry.
+    mutating func append(_ metadata: Metadata) throws(RPCError) {
+        for (key, value) in metadata {
+            let name = key.lowercased()
+            guard !HeaderNames.isTransports(name) else { continue }
+            let text = value.encoded()
+            guard text.utf8.allSatisfy({ $0 >= 0x20 && $0 != 0x7F }), HeaderNames.isValid(name) else {
+                throw RPCError(
+                    code: .internalError, message: "metadata '\(name)' has a character that headers can't carry")
+            }
+            append(HeaderField(name, text))
+        }
+    }
+}
+
+enum HeaderNames {
+    /// Whether a field speaks to the transport and not to the application.
+    static func isTransports(_ name: String) -> Bool {
+        switch name {
+        case "content-type", "te", "grpc-status", "grpc-message", "grpc-encoding", "grpc-accept-encoding", "trailer",
+            "connection", "transfer-encoding":
+            true
+        default: name.hasPrefix(":")
+        }
+    }
+
+    static func isValid(_ name: String) -> Bool {
+        !name.isEmpty
+            && name.utf8.allSatisfy { byte in
+                switch byte {
+                case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "0")...UInt8(ascii: "9"),
+                    UInt8(ascii: "-"), UInt8(ascii: "_"), UInt8(ascii: "."):
+                    true
+                default: false
+                }
+            }
+    }
+}
+
+/// The headers that begin a call.
+enum RequestHead {
+    /// A call to a method, or the headers that end it at once.
+    enum Reading {
+        case call(MethodDescriptor, Metadata, MessageEncoding)
+        case refused([HeaderField])
+    }
+
+    /// Reads what a client sent.
+    static func read(_ fields: [HeaderField]) -> Reading {
+        guard fields[":method"] == "POST" else {
+            return .refused([HeaderField(":status", "405"), HeaderField("allow", "POST")])
+        }
+        guard isGRPC(fields["content-type"]) else { return .refused([HeaderField(":status", "415")]) }
+        let encodingName = fields["grpc-encoding"] ?? MessageEncoding.identity.rawValue
+        guard let encoding = MessageEncoding(rawValue: encodingName) else {
+            let refusal = ResponseHead.onlyTrailers(
+                Status(
+                    code: .unimplemented,
+                    message: "messages in \(encodingName) are not supported; send them as they are or in gzip"))
+            return .refused(refusal + [HeaderField("grpc-accept-encoding", MessageEncoding.accepted)])
+        }
+        let path = fields[":path"] ?? ""
+        let parts = path.split(separator: "/", omittingEmptySubsequences: false)
+        guard parts.count == 3, parts[0].isEmpty, !parts[1].isEmpty, !parts[2].isEmpty else {
+            return .refused(
+                ResponseHead.onlyTrailers(Status(code: .unimplemented, message: "malformed method name: \"\(path)\"")))
+        }
+        return .call(
+            MethodDescriptor(fullyQualifiedService: String(parts[1]), method: String(parts[2])), fields.metadata,
+            encoding)
+    }
+
+    /// What this process sends as a client.
+    static func fields(
+        for method: MethodDescriptor, scheme: String, authority: String, _ metadata: Metadata
+    ) throws(RPCError) -> [HeaderField] {
+        var fields = [
+            HeaderField(":method", "POST"), HeaderField(":scheme", scheme),
+            HeaderField(":path", "/" + method.fullyQualifiedMethod), HeaderField(":authority", authority),
+            HeaderField("content-type", "application/grpc"), HeaderField("user-agent", "peerbuild"),
+            HeaderField("te", "trailers"),
+        ]
+        try fields.append(metadata)
+        return fields
+    }
+
+    /// `application/grpc`, with a subtype (`+proto`) or parameters, but not `application/grpc-web`.
+    static func isGRPC(_ contentType: String?) -> Bool {
+        let type = "application/grpc"
+        guard let contentType = contentType?.lowercased(), contentType.hasPrefix(type) else { return false }
+        let rest = contentType.dropFirst(type.count)
+        return rest.isEmpty || rest.hasPrefix("+") || rest.hasPrefix(";")
+    }
+}
+
+/// The headers and trailers of an answer.
+enum ResponseHead {
+    /// What comes before messages.
+    static func fields(_ metadata: Metadata) throws(RPCError) -> [HeaderField] {
+        var fields = [HeaderField(":status", "200"), HeaderField("content-type", "application/grpc")]
+        try fields.append(metadata)
+        return fields
+    }
+
+    /// What comes after them.
+    static func trailers(_ status: Status, _ metadata: Metadata) -> [HeaderField] {
+        var fields = [HeaderField("grpc-status", String(status.code.rawValue))]
+        if !status.message.isEmpty { fields.append(HeaderField("grpc-message", StatusText.encoded(status.message))) }
+        // A status must not be lost for a detail that can't be said.
+        try? fields.append(metadata)
+        return fields
+    }
+
+    /// An answer without messages.
+    static func onlyTrailers(_ status: Status, _ metadata: Metadata = [:]) -> [HeaderField] {
+        [HeaderField(":status", "200"), HeaderField("content-type", "application/grpc")] + trailers(status, metadata)
+    }
+
+    /// Why headers are no answer of a gRPC server; nil when they are.
+    static func fault(in fields: [HeaderField]) -> RPCError? {
+        let status = fields[":status"] ?? ""
+        guard status == "200" else {
+            // As gRPC's table of HTTP status codes has it.
+            let code: RPCError.Code =
+                switch status {
+                case "400": .internalError
+                case "401": .unauthenticated
+                case "403": .permissionDenied
+                case "404": .unimplemented
+                case "429", "502", "503", "504": .unavailable
+                default: .unknown
+                }
+            return RPCError(code: code, message: "the server answered with HTTP status \(status)")
+        }
+        guard RequestHead.isGRPC(fields["content-type"]) else {
+            return RPCError(
+                code: .unknown, message: "the server's answer is of type '\(fields["content-type"] ?? "")', not gRPC")
+        }
+        return nil
+    }
+
+    /// The status in trailers, as a server sent them.
+    static func status(in fields: [HeaderField]) -> Status {
+        guard let text = fields["grpc-status"] else {
+            return Status(code: .unknown, message: "the server ended the call without a status")
+        }
+        let code = Int(text).flatMap { Status.Code(rawValue: $0) } ?? .unknown
+        return Status(code: code, message: StatusText.decoded(fields["grpc-message"] ?? ""))
+    }
+}
+
+/// `grpc-message` as headers carry it: UTF-8 with percent signs for all but printable ASCII.
+enum StatusText {
+    static func encoded(_ text: String) -> String {
+        var bytes: [UInt8] = []
+        for byte in text.utf8 {
+            if isPlain(byte) {
+                bytes.append(byte)
+            } else {
+                bytes.append(contentsOf: [UInt8(ascii: "%"), digit(byte >> 4), digit(byte & 15)])
+            }
+        }
+        return String(decoding: bytes, as: UTF8.self)
+    }
+
+    /// The text; what is no proper escape stays as it is.
+    static func decoded(_ text: String) -> String {
+        guard text.utf8.contains(UInt8(ascii: "%")) else { return text }
+        var bytes: [UInt8] = []
+        var rest = text.utf8[...]
+        while let byte = rest.popFirst() {
+            let digits = rest.prefix(2).compactMap { UInt8(String(UnicodeScalar($0)), radix: 16) }
+            if byte == UInt8(ascii: "%"), digits.count == 2 {
+                bytes.append(digits[0] << 4 | digits[1])
+                rest = rest.dropFirst(2)
+            } else {
+                bytes.append(byte)
+            }
+        }
+        return String(decoding: bytes, as: UTF8.self)
+    }
+
+    private static func isPlain(_ byte: UInt8) -> Bool { (0x20...0x7E).contains(byte) && byte != UInt8(ascii: "%") }
+
+    private static func digit(_ value: UInt8) -> UInt8 {
+        value < 10 ? UInt8(ascii: "0") + value : UInt8(ascii: "A") + value - 10
+    }
+
+}
