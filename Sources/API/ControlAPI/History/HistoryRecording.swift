@@ -67,7 +67,7 @@ final class HistoryRecording: Sendable {
             $0.frontendAttrs = RecordedAttributes.withoutSecrets(request.attributes)
             $0.exporters = request.exporters.map { exporter in
                 .with {
-                    $0.type = exporter.type
+                    $0.type = exporter.type.rawValue
                     $0.attrs = RecordedAttributes.withoutSecrets(exporter.attributes)
                 }
             }
