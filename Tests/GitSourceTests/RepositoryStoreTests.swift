@@ -18,10 +18,10 @@ import Testing
     private static func need(
         showing progress: @escaping @Sendable (String) -> Void = { _ in },
         _ work: @escaping @Sendable () async throws -> Void
-    ) throws -> RepositoryStore.Need {
-        RepositoryStore.Need(
+    ) throws -> RepositoryStore.FetchRequest {
+        RepositoryStore.FetchRequest(
             remote: try GitRemote("https://h/r"), kind: "sha1",
-            isMet: { FileManager.default.fileExists(atPath: $0) },
+            isPresent: { FileManager.default.fileExists(atPath: $0) },
             fetch: { path in
                 try await work()
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: false)
@@ -42,7 +42,7 @@ import Testing
             try await begun.value
             let other = try Self.need(showing: { shown.fulfil($0) }) { Issue.record("it was fetched twice") }
             let cancelled = Task { try await store.withRepository(for: other, scratch: scratch) { $0 } }
-            #expect(try await shown.value == "waiting for another build that fetches https://h/r")
+            #expect(try await shown.value == "waiting for another build to fetch https://h/r")
             cancelled.cancel()
             await #expect(throws: CancellationError.self) { try await cancelled.value }
             async let later = store.withRepository(for: other, scratch: scratch) { $0 }

@@ -203,7 +203,7 @@ extension ImageShare {
             case .wantLogin(let host):
                 logins += 1
                 guard logins <= Self.loginsMax else { throw ShareError.malformed("too many questions for logins") }
-                let login = hasClusterKey ? try await source.credentials.login(forHost: host) : nil
+                let login = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
                 try await stream.send(ShareMessage.login(login).proto)
             case .wantToken(let request):
                 logins += 1
@@ -225,5 +225,5 @@ extension ImageShare {
 }
 
 extension ContentStoreError {
-    fileprivate var isWrongContent: Bool { if case .wrongContent = self { true } else { false } }
+    fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
 }
