@@ -1,8 +1,9 @@
-internal import GoFormats
-internal import Protos
 internal import Foundation
 internal import GRPCCore
+internal import GarbageCollection
+internal import GoFormats
 internal import Interfaces
+internal import Protos
 internal import SwiftProtobuf
 
 /// `peerbuild.v1.Cluster`: what the commands `status`, `explain`, `drain` and `leave` ask.
@@ -72,11 +73,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     func drain(
         request: Peerbuild_V1_DrainRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_DrainResponse {
-        do {
-            try await cluster.setDraining(node: request.node, request.drain)
-        } catch {
-            throw RPCError(code: .notFound, message: "\(error)")
-        }
+        try await Self.failing(with: .notFound) { try await cluster.setDraining(node: request.node, request.drain) }
         return .init()
     }
 
@@ -85,7 +82,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         context: ServerContext
     ) async throws {
         let limit = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
-        do {
+        try await Self.failing(with: .failedPrecondition) {
             try await cluster.drain(node: request.node.isEmpty ? nil : request.node, within: limit) { news in
                 try await response.write(
                     .with {
@@ -94,12 +91,6 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                         $0.complete = news.state == .complete
                     })
             }
-        } catch let error as RPCError {
-            throw error
-        } catch let error as CancellationError {
-            throw error
-        } catch {
-            throw RPCError(code: .failedPrecondition, message: "\(error)")
         }
     }
 
@@ -134,13 +125,14 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             case .UNRECOGNIZED(let number):
                 throw RPCError(code: .invalidArgument, message: "key action \(number) is not known to this node")
             }
-        do {
-            let keys = try await cluster.changeKeys(change)
-            return .with { $0.keys = keys.map(Self.message) }
-        } catch let error as CancellationError {
-            throw error
-        } catch {
-            throw RPCError(code: .failedPrecondition, message: "\(error)")
+        let keys = try await Self.failing(with: .failedPrecondition) { try await cluster.changeKeys(change) }
+        return .with { $0.keys = keys.map(Self.message) }
+    }
+
+    /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
+    private static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value {
+        do { return try await body() } catch let error where !(error is RPCError || error is CancellationError) {
+            throw RPCError(code: code, message: "\(error)")
         }
     }
 
@@ -248,6 +240,46 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                     $0.bytesToPull = UInt64(clamping: candidate.bytesToPull)
                     $0.scoreSeconds = candidate.scoreSeconds
                 }
+            }
+        }
+    }
+}
+
+/// `peerbuild du` and `peerbuild prune`.
+extension ClusterService {
+    func diskUsage(
+        request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
+    ) async throws {
+        try RPCError.validatingFilter { try UsageFilter(request.filter) }
+        try await tell(.list(filters: request.filter), at: request.nodes, response)
+    }
+
+    func prune(
+        request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
+    ) async throws {
+        let policy = UsageMessage.policy(request.prune)
+        try RPCError.validatingFilter { try UsageFilter(policy.filters) }
+        try await tell(.prune(policy), at: request.nodes, response)
+    }
+
+    private func tell(
+        _ request: UsageRequest, at nodes: [String], _ response: RPCWriter<Peerbuild_V1_NodeUsage>
+    ) async throws {
+        try await Self.failing(with: .notFound) {
+            try await cluster.usage(request, at: nodes) { try await response.write(Self.message($1, of: $0)) }
+        }
+    }
+
+    private static func message(_ news: UsageNews, of node: String) -> Peerbuild_V1_NodeUsage {
+        .with {
+            $0.node = node
+            switch news {
+            case .record(let usage): $0.record = UsageMessage.record(usage)
+            case .done(let disk):
+                $0.done.free = disk.free
+                $0.done.total = disk.total
+            case .failed(let reason): $0.error = reason
+            case .absent(let reason): $0.absence = reason
             }
         }
     }
