@@ -29,7 +29,7 @@ struct TreeCopy: Sendable {
     var files: FileLocations
     let isStopped: @Sendable () -> Bool
     /// Trees whose files get a second name where they are equal in path, content and metadata.
-    var donors: [(manifest: LayerManifest, path: String)] = []
+    var linkSources: [(manifest: LayerManifest, path: String)] = []
     /// The layer that the files come from, if copies are to be hashed and compared with the manifest.
     var verifiedLayer: Digest?
 
@@ -39,7 +39,7 @@ struct TreeCopy: Sendable {
         try builder.makeDirectories()
         let count = manifest.entries.count
         try ParallelWork.forEach((count + Self.batch - 1) / Self.batch) { turn throws(SnapshotError) in
-            guard !isStopped() else { throw .unsupported(path: path, "the work was stopped") }
+            guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
             try makeFiles(manifest.entries[(turn * Self.batch)..<min(count, (turn + 1) * Self.batch)], in: path)
         }
         // Files have their metadata already.
@@ -57,8 +57,8 @@ struct TreeCopy: Sendable {
         }
         for entry in entries {
             guard case .file(let size, let content) = entry.kind else { continue }
-            if let donor = donors.first(where: { $0.manifest.entry(at: entry.path) == entry }),
-                let parent = try? opened(donor.path).directory(beneath: split(entry.path).parent),
+            if let linkSource = linkSources.first(where: { $0.manifest.entry(at: entry.path) == entry }),
+                let parent = try? opened(linkSource.path).directory(beneath: split(entry.path).parent),
                 (try? builder.link(parent, entry.path, as: entry)) != nil
             {
                 continue
@@ -68,9 +68,9 @@ struct TreeCopy: Sendable {
             let to = try builder.makeFile(entry)
             try FileContent.copy(from: from, to: to, size: size, entry.path)
             if let verifiedLayer, try FileContent.chunked(to, size: size, entry.path) != content {
-                throw .corruptLayer(verifiedLayer, "\(entry.displayPath) has other bytes")
+                throw .corruptLayer(verifiedLayer, "\(entry.displayPath) does not match its digest")
             }
-            try LayerMaterializer.setMetadata(of: entry, on: to, isOurs: true)
+            try LayerMaterializer.setMetadata(of: entry, on: to, isNew: true)
         }
     }
 }

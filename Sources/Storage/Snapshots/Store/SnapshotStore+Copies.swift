@@ -32,15 +32,15 @@ extension SnapshotStore {
             var copy = TreeCopy(manifest: whole, files: scan?.files ?? FileLocations(), isStopped: isStopped)
             copy.files.add(content, at: Array("index".utf8), in: scratch)
             for layer in layers {
-                copy.donors.append((try manifest(of: layer), contentPath(of: layer)))
+                copy.linkSources.append((try manifest(of: layer), contentPath(of: layer)))
                 copy.files.add(try manifest(of: layer), at: contentPath(of: layer))
-                noteLinks(to: layer)
+                invalidateDiskUsage(to: layer)
             }
             if !contains(whole.id) {
                 let staging = try makeStaging()
                 defer { staging.remove() }
                 try copy.make(in: staging.layer.contentPath)
-                try sealSoon(staging.layer, as: whole)
+                try sealDeferringSync(staging.layer, as: whole)
             }
             return LayerDescriptor(id: whole.id, bytes: whole.contentBytes)
         }
@@ -54,7 +54,7 @@ extension SnapshotStore {
         guard case .file(let size, let content) = whole.entry(at: MountReplica.indexName)?.kind,
             size <= LayerManifest.encodedBytesMax, let index = try readFile(path), index.count == size,
             try FileContent.chunked(.file(path, O_RDONLY), size: size, MountReplica.indexName) == content
-        else { throw SnapshotError.corruptLayer(holder, "the index of a cache mount is missing or has other bytes") }
+        else { throw SnapshotError.corruptLayer(holder, "the index of a cache mount is missing or does not match its digest") }
         do { return try MountReplica(whole, index: index) } catch {
             throw SnapshotError.corruptLayer(holder, "the index of a cache mount is malformed: \(error)")
         }

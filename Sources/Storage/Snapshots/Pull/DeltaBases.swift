@@ -1,0 +1,92 @@
+internal import OCI
+internal import Transfer
+
+/// Chunks of earlier versions of files: what missing chunks of the same paths were before they changed.
+///
+/// The layers that gave most of what did not have to travel are taken for the earlier version.
+struct DeltaBases: Sendable {
+    /// More would be read for little: a layer has one predecessor as a rule, and an image's base may be another.
+    private static let layersMax = 2
+    /// How far a chunk may have moved within its file.
+    private static let shiftMax: Int64 = 1 << 20
+    /// An old file is taken for at most so much longer than the new one, so that the base of a whole pack is not too large.
+    private static let scaleMax = 2.0
+
+    /// Layers that are read here; the caller has pinned them.
+    let layers: [Digest]
+    private let manifests: [Digest: LayerManifest]
+    private let renamed: [Digest: RenamedFiles]
+    /// What the new version has unchanged: no missing chunk was made of it.
+    private let unchanged: Set<Digest>
+
+    /// `local` is what was found of the layer's chunks in layers of this node.
+    init(_ local: LocalChunks, of target: PulledLayer, in store: SnapshotStore) {
+        let table = target.table
+        var bytes: [Digest: Int] = [:]
+        for source in local.sources { bytes[source.layer, default: 0] += table.chunks[source.ordinal].length }
+        let most = bytes.sorted { ($0.value, $1.key) > ($1.value, $0.key) }.prefix(Self.layersMax).map(\.key)
+        var manifests: [Digest: LayerManifest] = [:]
+        for layer in most { manifests[layer] = try? store.manifest(of: layer) }
+        self.manifests = manifests
+        renamed = manifests.mapValues { RenamedFiles(of: $0, in: target.manifest) }
+        layers = most.filter { manifests[$0] != nil }
+        unchanged = layers.isEmpty ? [] : Set(table.chunks.map(\.digest))
+    }
+
+    /// Old chunks that were where the `chunks` of one file, in its order, are now, near them at least; nil without any.
+    func base(of chunks: [ChunkTable.Chunk], in file: LayerEntry) -> PatchBase? {
+        guard let first = chunks.first, let last = chunks.last, case .file(let newSize, _) = file.kind else {
+            return nil
+        }
+        for layer in layers {
+            guard let manifest = manifests[layer] else { continue }
+            let there = manifest.lowerBound(of: file.path)
+            let isPresent = there < manifest.entries.count && manifest.entries[there].path == file.path
+            guard let entry = isPresent ? there : renamed[layer]?.predecessor(of: file),
+                case .file(let size, let content) = manifest.entries[entry].kind
+            else { continue }
+            var changed: [PatchBase.Stretch] = []
+            content.forEachChunk(size: size) { _, offset, length, digest in
+                guard !unchanged.contains(digest) else { return }
+                changed.append(PatchBase.Stretch(place: ChunkTable.Place(entry: entry, offset: offset), length: length))
+            }
+            // A program that was built anew has grown or shrunk all over; a file that was edited keeps its places.
+            let isRebuilt = changed.reduce(0) { $0 + Int64($1.length) } > size / 2
+            let scale = isRebuilt ? min(Double(size) / Double(newSize), Self.scaleMax) : 1
+            let low = Int64(Double(first.place.offset) * scale) - Self.shiftMax
+            let high = Int64(Double(last.place.offset + Int64(last.length)) * scale) + Self.shiftMax
+            var base = PatchBase(layer: layer)
+            for chunk in changed where chunk.place.offset < high && chunk.place.offset + Int64(chunk.length) > low {
+                base.append(chunk)
+            }
+            if base.bytes > 0 { return base }
+        }
+        return nil
+    }
+
+    /// The pieces of the old chunks of a base, as far as they can be read.
+    func pieces(of base: PatchBase, in store: SnapshotStore) -> KnownPieces {
+        var known = KnownPieces()
+        guard let manifest = manifests[base.layer],
+            var reader = try? ChunkReader(manifest, at: store.contentPath(of: base.layer))
+        else { return known }
+        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
+        defer { buffer.deallocate() }
+        for stretch in base.stretches {
+            guard case .file(let size, let content) = manifest.entries[stretch.place.entry].kind else { continue }
+            let range = stretch.place.offset..<stretch.place.offset + Int64(stretch.length)
+            var chunks: [PatchBase.Stretch] = []
+            content.forEachChunk(size: size) { _, offset, length, _ in
+                guard range.contains(offset) else { return }
+                chunks.append(
+                    .init(place: ChunkTable.Place(entry: stretch.place.entry, offset: offset), length: length))
+            }
+            for chunk in chunks {
+                let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<chunk.length])
+                do throws(SnapshotError) { try reader.read(into: bytes, from: chunk.place) } catch { continue }
+                known.add(UnsafeRawBufferPointer(bytes))
+            }
+        }
+        return known
+    }
+}
