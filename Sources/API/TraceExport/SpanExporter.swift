@@ -90,7 +90,7 @@ struct CollectorError: Error, CustomStringConvertible {
 extension TraceSettings.Collector {
     /// Sends one `ExportTraceServiceRequest`, on a connection of its own: between builds a node keeps nothing open.
     func send(_ request: [UInt8]) async throws {
-        try await withTimeLimit(timeLimit, orThrow: CollectorError(description: "no answer within \(timeLimit)")) {
+        try await withTimeout(timeLimit, orThrow: CollectorError(description: "no answer within \(timeLimit)")) {
             if isGRPC { try await call(request) } else { try await post(request) }
         }
     }

@@ -165,7 +165,7 @@ extension TunneledSession {
         }
         let answer: Answer?
         do {
-            answer = try await withTimeLimit(Self.policyPatience) {
+            answer = try await withTimeout(Self.policyPatience) {
                 try await self.call(Service.Method.CheckPolicy.descriptor, question)
             }
         } catch {

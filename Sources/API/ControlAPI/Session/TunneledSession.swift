@@ -228,7 +228,7 @@ struct SessionHealth: Sendable {
     /// Whether the client says anything; that it does not know the question is an answer too, and a broken connection ends
     /// the session by itself.
     private func answers(_ session: TunneledSession, within limit: Duration) async throws -> Bool {
-        let answer: Void? = try await withTimeLimit(limit) {
+        let answer: Void? = try await withTimeout(limit) {
             do {
                 let _: Grpc_Health_V1_HealthCheckResponse = try await session.call(
                     Grpc_Health_V1_Health.Method.Check.descriptor, Grpc_Health_V1_HealthCheckRequest())

@@ -12,7 +12,7 @@ extension Socket {
     ///
     /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`.
     package static func connect(path: String, within limit: Duration, on watch: SocketWatch) async throws -> Socket {
-        try await withTimeLimit(limit, orThrow: timedOut) { try await connect(path: path, on: watch) }
+        try await withTimeout(limit, orThrow: timedOut) { try await connect(path: path, on: watch) }
     }
 
     /// Connects to the first address of `host` that accepts.
@@ -21,7 +21,7 @@ extension Socket {
     package static func connect(
         host: String, port: UInt16, within limit: Duration, on watch: SocketWatch
     ) async throws -> Socket {
-        try await withTimeLimit(limit, orThrow: timedOut) { try await connect(host: host, port: port, on: watch) }
+        try await withTimeout(limit, orThrow: timedOut) { try await connect(host: host, port: port, on: watch) }
     }
 
     private static var timedOut: SocketError { SocketError("connect", number: ETIMEDOUT) }

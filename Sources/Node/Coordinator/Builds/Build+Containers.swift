@@ -57,14 +57,14 @@ final class OpenContainers: Sendable {
     static let containersMax = 64
 
     private struct State {
-        var containers: [ObjectIdentifier: StepContainer] = [:]
+        var containers: [ObjectIdentifier: GatewayContainer] = [:]
         var isOver = false
     }
 
     private let state = Mutex(State())
 
     /// Keeps a container for the end; false when there are too many, or the build is over.
-    func add(_ container: StepContainer) -> Bool {
+    func add(_ container: GatewayContainer) -> Bool {
         state.withLock { state in
             guard !state.isOver, state.containers.count < Self.containersMax else { return false }
             state.containers[ObjectIdentifier(container)] = container
@@ -72,7 +72,7 @@ final class OpenContainers: Sendable {
         }
     }
 
-    func remove(_ container: StepContainer) {
+    func remove(_ container: GatewayContainer) {
         state.withLock { $0.containers[ObjectIdentifier(container)] = nil }
     }
 

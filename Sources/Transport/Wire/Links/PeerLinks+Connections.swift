@@ -224,7 +224,7 @@ extension PeerLinks {
 /// Bytes of all links together: the memory that they pass through, and the limit of what they send.
 extension PeerLinks {
     /// Where a link's next bytes go.
-    func room(of number: UInt64) -> ReadRoom { table[number]?.machine.room() ?? ReadRoom(pool.take(), from: 0) }
+    func room(of number: UInt64) -> ReadBuffer { table[number]?.machine.room() ?? ReadBuffer(pool.take(), from: 0) }
 
     /// The next records, unless the kernel has enough or others are being sealed.
     func fill(_ link: Link) -> RecordBatch? {
