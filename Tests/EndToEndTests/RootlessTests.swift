@@ -83,7 +83,7 @@ extension EndToEnd {
                 "FROM base\nRUN touch /f; chown 70000 /f; true\nRUN mknod /null c 1 3; stat -c '=%u %F' /f /null")
             try await only(plain, not: root) {
                 let refusal = try await plain.build(context, base: base).errors
-                #expect(refusal.contains("only the user and group ids 0 to 65536"), "\(refusal)")
+                #expect(refusal.contains("only the user and group IDs 0 to 65536"), "\(refusal)")
             }
             let output = ["-o", "type=oci,dest=\(workspace.path)/o"]
             let said = try await plain.mustBuild(context, base: base, output).errors

@@ -72,7 +72,7 @@ extension EndToEnd {
                     ["a", "b"], in: workspace, more: ["--step-pids-limit", "50", "--step-timeout", "3s"])
                 let forks = "RUN \(Self.begin); for i in $(seq 1500); do sleep 100 & done; wait"
                 Self.expectOneFailure(
-                    try await Self.build(forks, at: cluster["a"], cluster, workspace), "of which it may have 50")
+                    try await Self.build(forks, at: cluster["a"], cluster, workspace), "reached the PID limit of 50")
                 Self.expectOneFailure(
                     try await Self.build("RUN " + Self.hang, at: cluster["a"], cluster, workspace),
                     "longer than the timeout of 3 s")

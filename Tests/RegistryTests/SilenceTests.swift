@@ -24,7 +24,7 @@ import Testing
         ) { text, _ in notices.withLock { _ = $0.insert(text) } }
         let error = await #expect(throws: RegistryError.self) { try await repository.download(Self.blob) { _ in } }
         #expect(error?.kind == .timedOut)
-        #expect(error?.description.contains("\(server.host) timed out: it said nothing for") == true)
+        #expect(error?.description.contains("\(server.host) timed out: the server sent nothing for") == true)
         #expect(server.requests.count == 2)
         #expect(notices.withLock(\.self) == ["waiting for \(server.host)"])
         client.shutdown()

@@ -27,7 +27,7 @@ package struct UserNamespace: Hashable, Sendable {
 
     /// Why higher ids do not work, with the remedy.
     package var idLimitMessage: String {
-        "a rootless node has only the user and group ids 0 to \(idCount - 1) (/etc/subuid and /etc/subgid can give it more)"
+        "a rootless node has only the user and group IDs 0 to \(idCount - 1) (add more in /etc/subuid and /etc/subgid)"
     }
 
     /// Why a system call failed here that the machine's root could make; nil for other failures.
@@ -37,9 +37,9 @@ package struct UserNamespace: Hashable, Sendable {
         let setsAttribute = call.hasSuffix("setxattr") || call.hasPrefix("set attribute")
         if code == EINVAL, call.hasSuffix("chown") || call == "fchownat" || setsAttribute { return idLimitMessage }
         guard code == EPERM else { return nil }
-        if call.hasPrefix("mknod") { return "a rootless node cannot make device files" }
+        if call.hasPrefix("mknod") { return "a rootless node cannot create device files" }
         guard setsAttribute else { return nil }
-        return "a rootless node cannot set the attributes trusted.* and security.* but for capabilities, "
+        return "a rootless node cannot set the attributes trusted.* and security.* (except capabilities), "
             + "nor user.overlay.* before Linux 6.7"
     }
 

@@ -28,7 +28,7 @@ final class CurlThread: @unchecked Sendable {
     private var running: [ObjectIdentifier: CurlTransfer] = [:]
 
     init(limits: HTTPLimits, environment: HTTPEnvironment) {
-        precondition(Self.isReady, "libcurl does not start")
+        precondition(Self.isReady, "libcurl failed to initialize")
         guard let multi = curl_multi_init() else { preconditionFailure("out of memory for libcurl") }
         self.limits = limits
         self.environment = environment

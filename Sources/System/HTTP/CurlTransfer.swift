@@ -73,8 +73,8 @@ final class CurlTransfer {
         let usual = hasResponse ? limits.idleTimeout : limits.responseTimeout
         let limit = transfer.request.transfersBlob && !hasBody ? max(usual, limits.blobTimeout) : usual
         guard wait >= limit else { return nil }
-        let when = hasResponse ? "in the middle of its answer" : "after it had accepted the connection"
-        return HTTPError(.timedOut, "it said nothing for \(limit.components.seconds) s \(when)")
+        let when = hasResponse ? "in the middle of the response" : "after accepting the connection"
+        return HTTPError(.timedOut, "the server sent nothing for \(limit.components.seconds) s \(when)")
     }
 
     private static func host(of url: String) -> String {

@@ -71,7 +71,7 @@ package final class HTTPClient: Sendable {
                 let count = Int(min(Int64(Self.pieceBytes), body.size - bodyRead.offset))
                 let bytes = count > 0 ? try body.read(bodyRead.offset, count) : []
                 guard count == 0 || !bytes.isEmpty else {
-                    throw HTTPError(.request, "its body ended after \(bodyRead.offset) of \(body.size) bytes")
+                    throw HTTPError(.request, "the request body ended after \(bodyRead.offset) of \(body.size) bytes")
                 }
                 transfer.supply(bytes, for: bodyRead)
                 thread.resume(transfer)

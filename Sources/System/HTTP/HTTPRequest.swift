@@ -41,7 +41,7 @@ package struct HTTPRequest: Sendable {
             return nil
         }
         guard let old = HTTPAddress(response.url), let new = HTTPAddress(location, relativeTo: response.url) else {
-            throw HTTPError(.request, "it redirects to a malformed URL")
+            throw HTTPError(.request, "the server redirected to a malformed URL")
         }
         var next = self
         next.url = new.url

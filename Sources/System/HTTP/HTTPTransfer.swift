@@ -216,7 +216,7 @@ final class HTTPTransfer: Sendable {
         waiting.bodyReadWaiter?.resume(returning: nil)
         switch outcome {
         case .success:
-            waiting.headWaiter?.resume(throwing: HTTPError(.broken, "the answer has no head"))
+            waiting.headWaiter?.resume(throwing: HTTPError(.broken, "the response has no headers"))
             waiting.pieceWaiter?.resume(returning: nil)
         case .failure(let error):
             waiting.headWaiter?.resume(throwing: error)

@@ -53,7 +53,7 @@ package final class HTTPServer: Sendable {
             UInt32(3 * limits.connectionsMax), limits.headBytesMax, UInt32(limits.idleSeconds), texts[0], texts[1],
             texts[2])
         guard let handle else {
-            let hint = texts[0] == nil ? "" : "; GnuTLS has to be able to read the certificates and the key"
+            let hint = texts[0] == nil ? "" : "; check that the certificates and the key are valid PEM"
             for text in texts { free(text) }
             throw StartError(description: "libmicrohttpd did not start" + hint)
         }

@@ -67,7 +67,7 @@ final class Responder: Sendable {
 
     private func rejection(of request: HTTPServerRequest, on connection: OpaquePointer) -> HTTPServerResponse? {
         guard request.method == "GET" || request.method == "HEAD" else {
-            var response = HTTPServerResponse.text("this port answers GET and HEAD only", status: 405)
+            var response = HTTPServerResponse.text("only GET and HEAD are allowed", status: 405)
             response.headers["Allow"] = "GET, HEAD"
             return response
         }
@@ -75,11 +75,11 @@ final class Responder: Sendable {
         switch access {
         case .loopback where !request.hasLoopbackHost:
             return .text(
-                "this node answers to localhost and 127.0.0.1 only; for other names start it with --http HOST:PORT",
+                "this node accepts only localhost and 127.0.0.1 as Host; for other names, start it with --http HOST:PORT",
                 status: 403)
         case .certified where peerbuild_http_is_certified(connection) == 0:
             return .text(
-                "this node needs a client certificate that its --tlscacert has signed, as for builds", status: 403)
+                "this node requires a client certificate signed by its --tlscacert", status: 403)
         default: return nil
         }
     }
@@ -91,7 +91,7 @@ final class Responder: Sendable {
             stream: stream, task: task, connection: connection, among: connections, idleSeconds: limits.idleSeconds)
         let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
-        let late = "the node had no answer within \(limits.responseTimeoutSeconds) s; try again"
+        let late = "the node did not respond within \(limits.responseTimeoutSeconds) s; try again"
         return send(head ?? .text(late, status: 503), on: connection, exchange: exchange)
     }
 
@@ -104,7 +104,7 @@ final class Responder: Sendable {
         defer { streams.subtract(1, ordering: .relaxed) }
         guard streams.add(1, ordering: .relaxed).newValue <= limits.streamsMax else {
             return stream.begin(
-                .text("\(limits.streamsMax) streams are open at this node; close one or ask another node", status: 503))
+                .text("\(limits.streamsMax) streams are open at this node; close one or use another node", status: 503))
         }
         stream.begin(response)
         do {

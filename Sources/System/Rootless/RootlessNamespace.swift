@@ -35,7 +35,7 @@ package enum RootlessNamespace {
         guard isNeeded else { return }
         if let outcome { throw namespaceError(outcome) }
         guard UserNamespace.hasKernel(5, 11) else {
-            throw RootlessError("overlayfs works in user namespaces from Linux 5.11 on; install a newer kernel")
+            throw RootlessError("overlayfs in user namespaces requires Linux 5.11 or later; install a newer kernel")
         }
         let namespace = try make()
         let arguments = CommandLine.arguments.map { strdup($0) } + [nil]
@@ -66,7 +66,7 @@ package enum RootlessNamespace {
     private static func pass(_ outer: UserNamespace, to holder: pid_t) throws(RootlessError) {
         guard outer.idCount >= idsMin else {
             throw RootlessError(
-                "the user namespace around it has \(outer.idCount) of the 65536 ids that images use; start it "
+                "the enclosing user namespace has \(outer.idCount) of the 65536 IDs that images use; start the node "
                     + "outside of that namespace, or give the namespace more (unshare --map-auto)")
         }
         for (file, map) in [("uid_map", outer.users), ("gid_map", outer.groups)] {
@@ -81,7 +81,7 @@ package enum RootlessNamespace {
 
     private static func mapSubordinateIDs(to holder: pid_t) throws(RootlessError) {
         guard let name = getpwuid(geteuid())?.pointee.pw_name.map({ String(cString: $0) }) else {
-            throw RootlessError("user \(geteuid()) has no account, so it has no further ids; add one with `useradd`")
+            throw RootlessError("user \(geteuid()) has no account, so it has no subordinate IDs; add one with `useradd`")
         }
         var commands: [[String]] = []
         for (kind, own) in [("uid", geteuid()), ("gid", getegid())] {
@@ -89,8 +89,8 @@ package enum RootlessNamespace {
             let map = ids.map(own: Int(own), names: [name, "\(geteuid())"])
             guard map.count >= idsMin else {
                 throw RootlessError(
-                    "files of images have many owners, and /etc/sub\(kind) gives user \(name) \(map.count - 1) of the "
-                        + "65536 ids for them; run `sudo usermod --add-subuids \(ids.freeRange) --add-subgids "
+                    "/etc/sub\(kind) gives user \(name) \(map.count - 1) of the "
+                        + "65536 subordinate IDs that images need; run `sudo usermod --add-subuids \(ids.freeRange) --add-subgids "
                         + "\(ids.freeRange) \(name)`")
             }
             let numbers = map.extents.flatMap { ["\($0.inside)", "\($0.outside)", "\($0.count)"] }
@@ -103,7 +103,7 @@ package enum RootlessNamespace {
         let path = (getenv("PATH").map { String(cString: $0) } ?? "") + ":/usr/bin"
         let directories = path.split(separator: ":").filter { $0.hasPrefix("/") }
         guard let found = ChildProcess.findProgram(program, in: directories) else {
-            throw RootlessError("there is no program `\(program)`; run `sudo apt install uidmap`")
+            throw RootlessError("the program `\(program)` is not installed; run `sudo apt install uidmap`")
         }
         return found
     }
@@ -123,10 +123,10 @@ package enum RootlessNamespace {
         let hasNoNewPrivileges = FileDescriptor.text(at: "/proc/self/status")?.split(separator: "\n").contains("NoNewPrivs:\t1")
         throw RootlessError(
             hasNoNewPrivileges == true
-                ? "\(message); this process may not start set-uid programs: remove NoNewPrivileges and what implies it "
+                ? "\(message); this process may not run setuid programs: remove NoNewPrivileges and what implies it "
                     + "from its unit, or allow privilege escalation in its container"
-                : "\(message); the program has to be set-uid root, the user's group its primary one, and in a "
-                    + "container the ranges of /etc/subuid and /etc/subgid among the container's ids")
+                : "\(message); the program must be setuid root, the process must have the user's primary group, and in a "
+                    + "container the ranges of /etc/subuid and /etc/subgid must be within the container's IDs")
     }
 
     /// Names the setting that keeps user namespaces from this process.
@@ -140,10 +140,10 @@ package enum RootlessNamespace {
             FileDescriptor.text(at: "/proc/sys/" + String($0.name.map { $0 == "." ? "/" : $0 })) == $0.bad + "\n"
         }
         if let setting {
-            return RootlessError("user namespaces are switched off; run `sudo sysctl \(setting.name)=\(setting.good)`")
+            return RootlessError("user namespaces are disabled; run `sudo sysctl \(setting.name)=\(setting.good)`")
         }
         return RootlessError(
-            "the system gives it no user namespace (\(error)); in a container, switch the seccomp and AppArmor "
-                + "profiles off (docs/how-to/rootless.md)")
+            "cannot create a user namespace (\(error)); in a container, disable the seccomp and AppArmor "
+                + "profiles (docs/how-to/rootless.md)")
     }
 }

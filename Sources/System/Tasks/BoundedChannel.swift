@@ -35,7 +35,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
 
     /// - Parameter capacity: How many elements may wait; at least 1.
     package init(capacity: Int) {
-        precondition(capacity > 0, "a handoff of capacity \(capacity) passes nothing on")
+        precondition(capacity > 0, "the capacity of a channel must be positive, not \(capacity)")
         self.capacity = capacity
     }
 
@@ -118,7 +118,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
             await withCheckedContinuation { continuation in
                 let waits = state.withLock { state in
                     guard mustWait(state), !Task.isCancelled else { return false }
-                    precondition(state[role] == nil, "a handoff has one sender and one receiver")
+                    precondition(state[role] == nil, "a channel has one sender and one receiver")
                     state[role] = continuation
                     return true
                 }

@@ -30,7 +30,7 @@ package struct ReadBuffer: @unchecked Sendable {
 
     /// The free end of a block, from `offset`; not empty.
     package init(_ block: ByteBlock, from offset: Int) {
-        precondition(offset < block.capacity, "no room in a block of \(block.capacity) from \(offset)")
+        precondition(offset < block.capacity, "no space in a block of \(block.capacity) from \(offset)")
         start = block.start + offset
         count = block.capacity - offset
     }

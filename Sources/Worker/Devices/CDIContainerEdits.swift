@@ -75,7 +75,7 @@ struct CDIContainerEdits: Hashable, Sendable {
                 device = found
             } else {
                 throw .deviceMissing(
-                    "\(node.source) is no device node of this machine, though a specification names it")
+                    "\(node.source) is in a CDI spec, but is not a device node on this machine")
             }
             device.path = node.path
             if let mode = node.mode { device.mode = mode }

@@ -39,19 +39,19 @@ package struct CDISettings: Sendable, Hashable {
                 do {
                     return try CDISpec(parsing: try Self.read(path))
                 } catch {
-                    warn("the devices of \(path) are not used: \(error)")
+                    warn("ignoring the CDI spec \(path): \(error)")
                     return nil
                 }
             }
         }
-        if count > Self.filesMax { warn("only the first \(Self.filesMax) files with devices are read") }
+        if count > Self.filesMax { warn("only the first \(Self.filesMax) CDI specs are read") }
         return CDIRegistry(files, allowed: allowed)
     }
 
     private static func read(_ path: String) throws -> String {
         let file = try FileDescriptor.open(path, O_RDONLY | O_NONBLOCK)
         guard let bytes = try file.readAll(bytesMax: fileBytesMax, name: path) else {
-            throw CDISpecError("it has more than \(fileBytesMax) bytes")
+            throw CDISpecError("the file is larger than \(fileBytesMax) bytes")
         }
         return String(decoding: bytes, as: UTF8.self)
     }

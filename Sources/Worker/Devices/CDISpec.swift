@@ -19,13 +19,13 @@ struct CDISpec: Hashable, Sendable {
         let kind = try Self.text(root, "kind")
         let parts = kind.split(separator: "/", omittingEmptySubsequences: false)
         guard parts.count == 2, parts.allSatisfy(Self.isName) else {
-            throw CDISpecError("\"\(kind)\" is no kind of devices: VENDOR/CLASS is expected")
+            throw CDISpecError("\"\(kind)\" is not a valid kind: expected VENDOR/CLASS")
         }
         edits = try Self.edits(root["containerEdits"])
         let common = try Self.annotations(root)
         for device in try Self.list(root, "devices") {
             let name = try Self.text(device, "name")
-            guard Self.isName(name[...]) else { throw CDISpecError("\"\(name)\" is no name of a device") }
+            guard Self.isName(name[...]) else { throw CDISpecError("\"\(name)\" is not a valid device name") }
             devices.append(
                 Device(
                     name: "\(kind)=\(name)", annotations: common.merging(try Self.annotations(device)) { $1 },
@@ -66,7 +66,7 @@ struct CDISpec: Hashable, Sendable {
                     environment: try texts(hook, "env"), timeout: try number(hook, "timeout")))
         }
         for text in try texts(value, "additionalGids") {
-            guard let group = UInt32(text) else { throw CDISpecError("additionalGids: \"\(text)\" is no group id") }
+            guard let group = UInt32(text) else { throw CDISpecError("additionalGids: \"\(text)\" is not a group ID") }
             if group != 0 { edits.groups.append(group) }
         }
         return edits
@@ -77,7 +77,7 @@ struct CDISpec: Hashable, Sendable {
         var node = CDIContainerEdits.Node(path: path, source: try optionalText(value, "hostPath") ?? path)
         node.type = try optionalText(value, "type")
         guard node.type.map({ ["b", "c", "u", "p"].contains($0) }) != false else {
-            throw CDISpecError("deviceNodes: the type of \(path) is none of b, c, u and p")
+            throw CDISpecError("deviceNodes: the type of \(path) must be b, c, u or p")
         }
         node.major = try number(value, "major")
         node.minor = try number(value, "minor")
@@ -86,7 +86,7 @@ struct CDISpec: Hashable, Sendable {
         node.gid = try number(value, "gid")
         node.access = try optionalText(value, "permissions") ?? node.access
         guard node.access.allSatisfy("rwm".contains) else {
-            throw CDISpecError("deviceNodes: the permissions of \(path) are not of r, w and m")
+            throw CDISpecError("deviceNodes: the permissions of \(path) may only contain r, w and m")
         }
         return node
     }
@@ -97,7 +97,7 @@ struct CDISpec: Hashable, Sendable {
         switch value[key] {
         case .text(let text): return text.isEmpty ? nil : text
         case nil, .null: return nil
-        default: throw CDISpecError("\(key) is no text")
+        default: throw CDISpecError("\(key) must be a string")
         }
     }
 
@@ -108,7 +108,7 @@ struct CDISpec: Hashable, Sendable {
 
     private static func path(_ value: YAMLValue, _ key: String) throws(CDISpecError) -> String {
         let path = try text(value, key)
-        guard path.hasPrefix("/") else { throw CDISpecError("\(key): \(path) is no absolute path") }
+        guard path.hasPrefix("/") else { throw CDISpecError("\(key): \(path) is not an absolute path") }
         return path
     }
 
@@ -118,7 +118,7 @@ struct CDISpec: Hashable, Sendable {
         let digits =
             text.hasPrefix("0o") ? text.dropFirst(2) : text.dropFirst(text.count > 1 && text.hasPrefix("0") ? 1 : 0)
         guard let number = Int64(digits, radix: text.count > 1 && text.hasPrefix("0") ? 8 : 10) else {
-            throw CDISpecError("\(key): \"\(text)\" is no number")
+            throw CDISpecError("\(key): \"\(text)\" is not a number")
         }
         return number
     }
@@ -127,14 +127,14 @@ struct CDISpec: Hashable, Sendable {
         switch value[key] {
         case .list(let items): return items
         case nil, .null: return []
-        default: throw CDISpecError("\(key) is no list")
+        default: throw CDISpecError("\(key) must be a list")
         }
     }
 
     private static func texts(_ value: YAMLValue, _ key: String) throws(CDISpecError) -> [String] {
         var texts: [String] = []
         for item in try list(value, key) {
-            guard case .text(let text) = item else { throw CDISpecError("\(key) has more than texts in it") }
+            guard case .text(let text) = item else { throw CDISpecError("\(key) must be a list of strings") }
             texts.append(text)
         }
         return texts
@@ -145,7 +145,7 @@ struct CDISpec: Hashable, Sendable {
         case .map(let members):
             return members.compactMapValues { if case .text(let text) = $0 { text } else { nil } }
         case nil, .null: return [:]
-        default: throw CDISpecError("annotations are no map")
+        default: throw CDISpecError("annotations must be a map")
         }
     }
 }

@@ -65,7 +65,7 @@ struct ArchiveUnpacker {
         let code = process.wait()
         isOver = true
         guard code == 0 else {
-            throw OperationError.invalid("\(shown): \(name) ended with exit code \(code); is the archive damaged?")
+            throw OperationError.invalid("\(shown): \(name) exited with code \(code); is the archive damaged?")
         }
         return true
     }

@@ -17,7 +17,7 @@ struct FileActions {
     func makeFile(_ action: Pb_FileActionMkFile, owner: Owner?) throws {
         let location = try tree.resolve(action.path)
         guard !location.components.isEmpty else {
-            throw OperationError.invalid("mkfile: \"\(action.path)\" is no file name")
+            throw OperationError.invalid("mkfile: \"\(action.path)\" is not a file name")
         }
         let (parent, name) = try tree.openParent(of: location)
         let flags = O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW

@@ -123,7 +123,7 @@ final class FileOperationRun {
             }
             try contents.add(copies, from: view.chain, in: snapshots)
             copied[ObjectIdentifier(work)] = contents
-        case nil: throw OperationError.unsupported("a file action is of a kind that this version does not know")
+        case nil: throw OperationError.unsupported("this version does not support the type of a file action")
         }
     }
 

@@ -25,7 +25,7 @@ package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
             "the step wrote more than the disk limit of \(limit.bytes >> 20) MiB; make it write less, "
                 + "or raise the node's --step-disk-limit"
         case .pids(let count):
-            "the step could not create a process or thread, of which it may have \(count); make it start fewer, "
+            "the step could not create a process or thread: it reached the PID limit of \(count); make it start fewer, "
                 + "or raise the node's --step-pids-limit"
         case .timeout(let limit):
             "the step ran longer than the timeout of \(limit.components.seconds) s; "

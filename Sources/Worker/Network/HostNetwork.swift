@@ -50,11 +50,11 @@ package struct HostNetwork {
     /// Why this machine gives steps no network of their own, with what helps; nil when nothing speaks against it.
     static func unavailableReason() -> String? {
         for (program, package) in [("ip", "iproute2"), ("nft", "nftables")] where NetworkTool.find(program) == nil {
-            return "there is no program `\(program)`: install the package \(package)"
+            return "the program `\(program)` is not installed: install the package \(package)"
         }
         guard UserNamespace.current == nil else { return RootlessUplink.unavailableReason() }
         for name in ["CAP_NET_ADMIN", "CAP_SYS_ADMIN"] where !Capabilities.ofThisProcess.contains(name) {
-            return "the node lacks \(name): run it as root, and a container that it runs in as a privileged one"
+            return "the node lacks \(name): run it as root, and make its container privileged"
         }
         let file = settings + "ipv4/ip_forward"
         guard isOn("ipv4/ip_forward") || access(file, W_OK) == 0 else {

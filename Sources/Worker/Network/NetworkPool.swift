@@ -66,7 +66,7 @@ final class NetworkPool: Sendable {
         self.directory = directory
         guard let unavailableReason = HostNetwork.unavailableReason() else { return }
         switch settings.mode {
-        case .bridge: throw .unsupported("steps can have no network of their own: \(unavailableReason); or choose another mode")
+        case .bridge: throw .unsupported("cannot create networks for steps: \(unavailableReason); or choose another mode")
         case .automatic: record(unavailableReason: unavailableReason)
         case .host, .none: break
         }
@@ -84,7 +84,7 @@ final class NetworkPool: Sendable {
         }
         guard isNew else { return }
         settings.notice(
-            "steps get no network: \(unavailableReason); or give them the node's own, with its access: --network-mode host"
+            "steps get no network: \(unavailableReason); or use --network-mode host, which gives steps the node's network access"
         )
     }
 

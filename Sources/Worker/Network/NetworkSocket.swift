@@ -16,7 +16,7 @@ enum NetworkSocket {
         hints.ai_socktype = Int32(type.rawValue)
         var found: UnsafeMutablePointer<addrinfo>?
         guard getaddrinfo(address, port, &hints, &found) == 0, let info = found?.pointee else {
-            throw OperationError.invalid("\"\(address)\" is no IP address")
+            throw OperationError.invalid("\"\(address)\" is not an IP address")
         }
         defer { freeaddrinfo(found) }
         let flags = Int32(SOCK_CLOEXEC.rawValue | SOCK_NONBLOCK.rawValue)

@@ -24,12 +24,12 @@ extension ContainerExecutor {
     /// What an operator should know of a rootless node; nil for others.
     package static var rootlessSummary: String? {
         guard let namespace = UserNamespace.current else { return nil }
-        return "this node is rootless, with the ids 0 to \(namespace.idCount - 1) for files and steps"
+        return "this node is rootless, with the IDs 0 to \(namespace.idCount - 1) for files and steps"
             + (DelegatedCgroup.steps == nil ? "; it cannot measure or limit steps: \(cgroupRemedy)" : "")
     }
 
     private static let cgroupRemedy =
-        "give it a control group of version 2 (`systemd-run --user --scope -p Delegate=yes peerbuild ...`)"
+        "delegate a cgroup v2 to it (`systemd-run --user --scope -p Delegate=yes peerbuild ...`)"
 
     /// Sets the limits of a container at a rootless node.
     ///
@@ -48,11 +48,11 @@ extension ContainerExecutor {
         }
         let user = specification.user
         if let id = ([user.uid, user.gid] + user.supplementaryGroups).first(where: { Int($0) >= namespace.idCount }) {
-            throw .needsRoot("the step runs with the id \(id), and \(namespace.idLimitMessage)")
+            throw .needsRoot("the step runs with the ID \(id), and \(namespace.idLimitMessage)")
         }
         guard cgroup.path.hasPrefix(configuration.cgroupParent + "/") else {
             throw .needsRoot(
-                "a rootless node cannot run a step below another control group: build without --cgroup-parent")
+                "a rootless node cannot run a step below another cgroup: build without --cgroup-parent")
         }
         for limit in specification.ulimits { try Self.check(limit) }
         guard let resources = specification.resources else { return }

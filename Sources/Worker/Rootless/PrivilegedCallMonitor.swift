@@ -15,7 +15,7 @@ struct PrivilegedCallMonitor: Sendable {
     init(in namespace: UserNamespace) throws(OperationError) {
         do { listener = try SeccompListener(installing: Self.program(idCount: UInt32(namespace.idCount))) } catch {
             throw .needsRoot(
-                "a rootless node cannot watch the system calls of steps (\(error)); "
+                "a rootless node cannot monitor the system calls of steps (\(error)); "
                     + "its container must not intercept system calls")
         }
         self.namespace = namespace
@@ -32,8 +32,8 @@ struct PrivilegedCallMonitor: Sendable {
         let name = Self.calls.first { $0.architecture == call.architecture && $0.number == call.number }?.name ?? ""
         let program = status.first?.split(separator: "\t").last ?? "a program"
         return name.hasPrefix("mknod")
-            ? "\(program) makes a device file, which a rootless node cannot"
-            : "\(program) calls \(name) with a high id, and \(namespace.idLimitMessage)"
+            ? "\(program) creates a device file, which a rootless node cannot do"
+            : "\(program) calls \(name) with an unmapped ID, and \(namespace.idLimitMessage)"
     }
 
     // MARK: The filter

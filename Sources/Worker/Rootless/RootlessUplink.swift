@@ -49,7 +49,7 @@ final class RootlessUplink: Sendable {
     /// Why this machine has no uplink, with the remedy; nil when nothing speaks against one.
     static func unavailableReason() -> String? {
         guard program != nil else {
-            return "there is no program `slirp4netns` or `pasta`: install the package slirp4netns"
+            return "neither `slirp4netns` nor `pasta` is installed: install the package slirp4netns"
         }
         do { _ = try FileDescriptor.open(device, O_RDWR) } catch {
             return "\(error): run `sudo modprobe tun; sudo chmod 666 \(device)`, or give the container that device"
@@ -93,7 +93,7 @@ final class RootlessUplink: Sendable {
             }
             if isUp { return process }
             let said = (FileDescriptor.text(at: log.procPath) ?? "").split(separator: "\n").suffix(3)
-            throw OperationError.needsRoot("\(program) made no interface: \(said.joined(separator: "; "))")
+            throw OperationError.needsRoot("\(program) did not create its interface: \(said.joined(separator: "; "))")
         } catch {
             process.kill()
             process.wait()

@@ -9,16 +9,16 @@ extension Pb_ExecOp {
         switch network {
         case .host where !entitlements.contains(.networkHost): throw .entitlementMissing(.networkHost)
         case .unset, .host, .none: break
-        case .UNRECOGNIZED(let mode): throw .invalid("invalid network mode \(mode): this node knows 0, 1 and 2")
+        case .UNRECOGNIZED(let mode): throw .invalid("invalid network mode \(mode): expected 0, 1 or 2")
         }
         switch security {
         case .insecure where !entitlements.contains(.securityInsecure): throw .entitlementMissing(.securityInsecure)
         case .sandbox, .insecure: break
-        case .UNRECOGNIZED(let mode): throw .invalid("invalid security mode \(mode): this node knows 0 and 1")
+        case .UNRECOGNIZED(let mode): throw .invalid("invalid security mode \(mode): expected 0 or 1")
         }
         for mount in mounts {
             if case .UNRECOGNIZED(let sharing) = mount.cacheOpt.sharing {
-                throw .invalid("mount \(mount.dest): invalid cache sharing \(sharing): this node knows 0, 1 and 2")
+                throw .invalid("mount \(mount.dest): invalid cache sharing \(sharing): expected 0, 1 or 2")
             }
         }
     }

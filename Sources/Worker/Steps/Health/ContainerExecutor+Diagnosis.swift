@@ -62,9 +62,9 @@ extension ContainerExecutor {
         return Finding(
             .warning, .dns,
             servers.isEmpty
-                ? "/etc/resolv.conf names no name server"
+                ? "/etc/resolv.conf lists no name server"
                 : "name servers do not answer: " + silent.joined(separator: ", "),
-            remedy: "name working servers in /etc/resolv.conf or in [dns], and allow UDP port 53 to them")
+            remedy: "set working servers in /etc/resolv.conf or in [dns], and allow UDP port 53 to them")
     }
 
     /// Whether the server answers a query for the address of `localhost`, with whatever result (RFC 1035, 4.1).

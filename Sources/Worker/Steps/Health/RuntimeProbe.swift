@@ -116,7 +116,7 @@ package final class RuntimeProbe: Sendable {
     private static func reason(_ error: any Error) -> String {
         switch error {
         case OperationError.notStarted(_, let reason): reason
-        case OperationError.exit(_, let code): "an empty container ended with code \(code)"
+        case OperationError.exit(_, let code): "an empty container exited with code \(code)"
         default: "\(error)"
         }
     }
