@@ -1,22 +1,22 @@
 package import OCI
 
-/// Why a result could not be exported.
+/// An error during an export.
 package enum ExportError: Error, Sendable, CustomStringConvertible {
-    /// An attribute has a value that means nothing: its name, the value and what to write instead.
+    /// An invalid attribute: its name, its value and the remedy.
     case attribute(String, String, String)
-    /// A request that this builder does not serve, and what to do instead.
+    /// An unsupported request; the text includes the remedy.
     case unsupported(String)
-    /// A blob that no node and no registry has any more.
+    /// A blob that is neither on any node nor in a registry.
     case missingBlob(Digest)
-    /// The config that a frontend made is no image config.
+    /// The frontend's image config is invalid.
     case config(String)
-    /// A frontend's result that contradicts itself.
+    /// The frontend's result is inconsistent.
     case result(String)
     /// zlib or zstd failed.
     case compression(String)
-    /// A file of the result could not be read: its path and why.
+    /// A file of the result could not be read: its path and the reason.
     case file(String, String)
-    /// A push failed: the name and the registry's error.
+    /// A push failed: the image name and the registry's error.
     case push(String, String)
 
     package var description: String {

@@ -3,28 +3,30 @@ internal import GoFormats
 internal import Interfaces
 package import OCI
 
-/// What is exported: one tree a platform, with what the frontend said about it.
+/// The input of an exporter: one snapshot per platform, with the frontend's metadata.
 package struct ExportInput: Sendable {
-    /// In the order of the index; never empty.
+    /// The platforms, in the order of the image index.
     package var items: [Item]
-    /// Keys of BuildKit's result metadata, such as `frontend.result.inlinemessage`.
+    /// BuildKit's result metadata, such as `frontend.result.inlinemessage`.
     package var metadata: [String: [UInt8]]
     /// Attributes of the exporter, such as `name`.
     package var attributes: [String: String]
-    /// Whether the result has a tree for each platform, if only one: its image then has an index.
+    /// Whether the result is keyed by platform, even if there is only one.
+    ///
+    /// Its image then has an index.
     package var isMultiPlatform: Bool
 
     /// The result for one platform.
     package struct Item: Sendable {
-        /// What the result calls the platform; its own name unless it says otherwise.
+        /// The key of the platform in the result; by default the platform's name.
         package var id: String
         package var platform: Platform
         package var chain: LayerChain
-        /// Image config JSON of the frontend; nil for results that have none.
+        /// The frontend's image config JSON, if any.
         package var config: [UInt8]?
         /// Config JSON of the base image of the last stage.
         package var baseConfig: [UInt8]?
-        /// What is stated about the tree.
+        /// The attestations of this platform.
         package var statements: [StatementDraft] = []
 
         package init(
@@ -51,7 +53,7 @@ package struct ExportInput: Sendable {
 
     var chains: [LayerChain] { items.map(\.chain) }
 
-    /// A Boolean attribute in the forms that Go's `strconv.ParseBool` reads; empty is true, as in `push=`.
+    /// Parses a Boolean attribute like Go's `strconv.ParseBool`; an empty value is true, as in `push=`.
     package func flag(_ name: String, default fallback: Bool) throws(ExportError) -> Bool {
         guard let text = attributes[name] else { return fallback }
         guard let flag = text.isEmpty ? true : GoBool.parse(text) else {
@@ -60,18 +62,19 @@ package struct ExportInput: Sendable {
         return flag
     }
 
-    /// Whether the image has an index: for several platforms, and to tie statements to it.
+    /// Whether the image needs an index: for several platforms, or to attach attestations.
     ///
-    /// Statements that belong only in stored images (`inline-only`) make none for a file, unless `attestation-inline` says so.
+    /// Attestations marked `inline-only` count only for the `image` exporter, unless `attestation-inline` overrides
+    /// that.
     func hasIndex(_ kind: ExporterType) throws(ExportError) -> Bool {
         if isMultiPlatform { return true }
         let countsAll = try flag("attestation-inline", default: kind == .image)
         return items.contains { $0.statements.contains { countsAll || !$0.isInlineOnly } }
     }
 
-    /// Seconds since 1970 that times are set to; nil leaves them.
+    /// Returns `SOURCE_DATE_EPOCH` in Unix seconds, or nil to keep timestamps.
     ///
-    /// The attribute goes before the frontend's metadata; an empty one means that there is none.
+    /// The attribute overrides the frontend's metadata, and an empty attribute disables the epoch.
     func epoch(for item: Item) throws(ExportError) -> Int64? {
         if let text = attributes["source-date-epoch"] {
             guard !text.isEmpty else { return nil }
@@ -89,21 +92,23 @@ package struct ExportInput: Sendable {
         return seconds
     }
 
-    /// Key of the metadata that has an image's inline cache; `/` and the platform's id follow it where there are several.
+    /// The metadata key of an image's inline cache.
+    ///
+    /// Multi-platform results append `/` and the platform id.
     package static let inlineCacheKey = "containerimage.inlinecache"
 
     func inlineCache(for item: Item) -> [UInt8]? {
         metadata["\(Self.inlineCacheKey)/\(item.id)"] ?? metadata[Self.inlineCacheKey]
     }
 
-    /// The names of the image: the attribute `name`, comma separated, where `*` is the frontend's `image.name`.
+    /// Parses the comma-separated image names in the attribute `name`; `*` stands for the frontend's `image.name`.
     func names() throws -> [Reference] {
         var text = attributes["name"] ?? ""
         if text == "*" { text = metadata["image.name"].map { String(decoding: $0, as: UTF8.self) } ?? "" }
         return try text.split(separator: ",").map { try Reference(parsing: String($0)) }
     }
 
-    /// The part of the metadata that goes into the exporter response as it is.
+    /// The metadata entries that are copied to the exporter response.
     package var responseMetadata: [String: String] { Self.responseMetadata(of: metadata) }
 
     package static func responseMetadata(of metadata: [String: [UInt8]]) -> [String: String] {

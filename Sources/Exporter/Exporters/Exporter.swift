@@ -8,7 +8,9 @@ package protocol Exporter: Sendable {
     var type: ExporterType { get }
     /// The name of the export's step in the build progress.
     var stepName: String { get }
-    /// The attributes that the exporter supports. Any other attribute causes a warning.
+    /// The attributes that the exporter supports.
+    ///
+    /// Any other attribute causes a warning.
     var attributes: Set<String> { get }
     /// Whether the output is an image (default: false).
     ///
@@ -24,7 +26,9 @@ package protocol Exporter: Sendable {
     /// `sharesLoopback` is true if all nodes reach the same loopback interface.
     func canRunAtHolder(_ input: ExportInput, sharesLoopback: Bool) throws -> Bool
 
-    /// Runs the export. All layers of `input` are on this node, and pinned.
+    /// Runs the export.
+    ///
+    /// All layers of `input` are on this node, and pinned.
     ///
     /// - Returns: the exporter response.
     /// - Throws: `DamagedData`, which repeats the export, only before anything was sent to the client.
@@ -33,11 +37,17 @@ package protocol Exporter: Sendable {
 
 /// The receiver of an exporter's output.
 package enum ExportDestination: Sendable {
-    /// A registry. The export runs at a holder whenever it can, so that no layer passes through the coordinator.
+    /// A registry.
+    ///
+    /// The export runs at a holder whenever it can, so that no layer passes through the coordinator.
     case registry
-    /// A file of the client. The export runs at a holder only if the coordinator cannot store the layers.
+    /// A file of the client.
+    ///
+    /// The export runs at a holder only if the coordinator cannot store the layers.
     case file
-    /// A directory of the client. The export is placed like one to a file.
+    /// A directory of the client.
+    ///
+    /// The export runs on the same node as one to a file would.
     case directory
     /// The client's content store, which the client turns into an OCI layout.
     case contentStore

@@ -1,10 +1,10 @@
 internal import Foundation
 package import OCI
 
-/// The platforms of a result in its order: as its frontend lists them, else the one that its image config names.
+/// The platforms of a result: those that its frontend lists, in that order, or else the one of its image config.
 package struct ResultPlatforms: Sendable, Hashable {
     package struct Entry: Sendable, Hashable {
-        /// The key of the platform's tree and of its metadata, such as `linux/amd64`.
+        /// The key of the platform's snapshot and metadata, such as `linux/amd64`.
         package var id: String
         package var platform: Platform
     }
@@ -12,7 +12,7 @@ package struct ResultPlatforms: Sendable, Hashable {
     /// Never empty.
     package var entries: [Entry]
 
-    /// Go's field names (exporter/containerimage/exptypes of BuildKit).
+    /// The JSON of `refs.platforms` (exporter/containerimage/exptypes in BuildKit).
     private struct Listed: Decodable {
         struct Entry: Decodable {
             var id: String?
@@ -26,7 +26,7 @@ package struct ResultPlatforms: Sendable, Hashable {
         enum CodingKeys: String, CodingKey { case platforms = "Platforms" }
     }
 
-    /// What platforms and image configs call alike.
+    /// The platform fields that platform objects and image configs share.
     private struct Parts: Decodable {
         var os: String?
         var architecture: String?
@@ -39,7 +39,7 @@ package struct ResultPlatforms: Sendable, Hashable {
             case osFeatures = "os.features"
         }
 
-        /// Nil when one of the two parts that a platform needs is missing.
+        /// Nil if the OS or the architecture is missing.
         var platform: Platform? {
             guard let os, !os.isEmpty, let architecture, !architecture.isEmpty else { return nil }
             var platform = Platform(os: os, architecture: architecture, variant: variant)
@@ -49,9 +49,9 @@ package struct ResultPlatforms: Sendable, Hashable {
         }
     }
 
-    /// Reads a result's metadata.
+    /// Parses a result's metadata.
     ///
-    /// - Throws: `ExportError.result` for a list or config that makes no sense.
+    /// - Throws: `ExportError.result` for an invalid platform list or config.
     package init(_ metadata: [String: [UInt8]]) throws(ExportError) {
         if let text = metadata["refs.platforms"] {
             entries = try Self.listed(text)
@@ -83,9 +83,9 @@ package struct ResultPlatforms: Sendable, Hashable {
         var entries: [Entry] = []
         for entry in found {
             guard let id = entry.id, !id.isEmpty else { throw .result("invalid empty platform key for exporter") }
-            // It names a directory of the export.
+            // The id becomes a directory name in the export.
             guard id != ".", id != ".." else { throw .result("invalid platform key \"\(id)\" for exporter") }
-            // A platform that was asked for twice has one result (`--platform linux/amd64,linux/amd64`).
+            // A platform that was requested twice has one result (`--platform linux/amd64,linux/amd64`).
             guard !entries.contains(where: { $0.id == id }) else { continue }
             guard let platform = entry.platform?.platform else {
                 throw .result("invalid platform value of \(id) for exporter: os and architecture are required")
@@ -95,9 +95,9 @@ package struct ResultPlatforms: Sendable, Hashable {
         return entries
     }
 
-    /// What differs from the platforms that the build asked for, in words; nil when nothing does.
+    /// Describes how the platforms differ from the requested ones; nil if they match.
     ///
-    /// `requested` is the frontend option `platform`; without it this node's own platform was meant.
+    /// `requested` is the frontend option `platform`; the default is this node's platform.
     package func mismatch(requested: String?, isMultiPlatform: Bool) -> String? {
         var wanted: [Platform] = []
         for text in requested?.split(separator: ",").map(String.init) ?? [Platform.host.description] {
@@ -119,7 +119,7 @@ package struct ResultPlatforms: Sendable, Hashable {
             + names.1.joined(separator: ",")
     }
 
-    /// Who asks for no certain version of the system takes any.
+    /// Compares platforms; a request without an OS version accepts any version.
     private static func matches(_ made: Platform, _ wanted: Platform) -> Bool {
         var made = made
         made.osFeatures = wanted.osFeatures

@@ -4,28 +4,28 @@ package import Interfaces
 internal import OCI
 internal import Synchronization
 
-/// Lends a program an SSH agent of the client: makes a socket, calls the closure with its path, and removes it.
+/// Forwards a client's SSH agent: creates a socket, calls the closure with its path, and removes the socket.
 package typealias SSHAgentForwarder =
     @Sendable (
         _ id: String, _ session: any StepSession,
         _ body: @escaping @Sendable (_ socket: String) async throws -> Void
     ) async throws -> Void
 
-/// Gives git what the client has for a repository: a token or a header for HTTP, an agent for SSH.
+/// Configures git with the client's credentials for a repository: a token or header for HTTP, an agent for SSH.
 struct GitAuthentication: Sendable {
     let request: GitRequest
     let session: (any StepSession)?
     let forwardAgent: SSHAgentForwarder
-    /// The bundle that takes the place of the remote; nil when there is none.
+    /// The path of the bundle that replaces the remote, if any.
     let bundlePath: String?
 
-    /// Runs `body` with a git that may use the repository; `directory` takes its known hosts.
+    /// Runs `body` with an authenticated git; the known hosts file is written to `directory`.
     func use<Value: Sendable>(
         in directory: String, _ body: @escaping @Sendable (GitCLI) async throws -> Value
     ) async throws -> Value {
         var program = GitCLI()
         program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
-        // Submodules may be read by SSH whatever the repository is read by, and never with keys of this node.
+        // Submodules may use SSH even if the repository does not, and must never use this node's keys.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]
         guard bundlePath == nil else {
             program.remoteProtocols = "file"
@@ -35,7 +35,7 @@ struct GitAuthentication: Sendable {
             program.settings.append(("http.\(request.remote.tokenScope).extraHeader", "Authorization: " + header))
         }
         if let login = request.remote.login {
-            // Submodules at a relative address have the login of the repository; what is kept of it here does not.
+            // Submodules with relative URLs inherit the repository's credentials; the stored URL omits them.
             let server = request.remote.server
             program.settings.append(
                 ("url." + server.replacingOccurrences(of: "://", with: "://\(login)@") + ".insteadOf", server))
@@ -60,19 +60,21 @@ struct GitAuthentication: Sendable {
         return value
     }
 
-    /// The mark of clients without any login.
+    /// The `credentialsHash` of clients without credentials.
     static let anonymous = "nobody"
 
-    /// Tells logins apart: only who has the same one gets the same mark.
+    /// Returns a value that is equal only for equal credentials.
     func credentialsHash() async throws -> String {
-        // What an agent may read is known to servers alone.
+        // Only the server knows what an SSH agent's keys may read.
         guard request.sshAgent == nil else { return UUID().uuidString }
         guard bundlePath == nil, request.remote.isHTTP else { return Self.anonymous }
         let logins = [request.remote.login, try await header()].map { $0 ?? "" }
         return logins == ["", ""] ? Self.anonymous : Digest.of(logins.joined(separator: "\n").utf8).hex
     }
 
-    /// Secrets for the host come before those for all; a header before a token.
+    /// Builds the `Authorization` header.
+    ///
+    /// Host-specific secrets take precedence, and a header precedes a token.
     private func header() async throws -> String? {
         guard let session else { return nil }
         for suffix in ["." + request.remote.host, ""] {
@@ -87,7 +89,7 @@ struct GitAuthentication: Sendable {
         return nil
     }
 
-    /// A secret as one line; files often end with a line break.
+    /// Converts a secret to a single line; secret files often end with a newline.
     private static func plain(_ secret: [UInt8], _ name: String) throws(GitError) -> String {
         let text = String(decoding: secret, as: UTF8.self).trimmingCharacters(in: .whitespacesAndNewlines)
         guard !text.unicodeScalars.contains(where: { $0.value < 0x20 || $0.value == 0x7f }) else {
@@ -96,7 +98,7 @@ struct GitAuthentication: Sendable {
         return text
     }
 
-    /// The client's agent is the only login: the node's own keys are not for clients.
+    /// Builds an SSH command that authenticates only with the client's agent, never with the node's keys.
     private func sshCommand(in directory: String) throws -> String {
         let common =
             "ssh -F /dev/null -o IdentityFile=none -o BatchMode=yes -o ConnectTimeout=30 -o ServerAliveInterval=30"

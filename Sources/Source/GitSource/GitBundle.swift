@@ -1,16 +1,16 @@
 package import OCI
 
-/// A file with a part of a repository, which lies in an image repository or in a client's layout (`git.bundle`).
+/// A git bundle stored as a blob in a registry or in a client's OCI layout (`git.bundle`).
 ///
-/// It takes the place of the remote: nobody else is asked.
+/// The bundle replaces the remote, which is never contacted.
 package struct GitBundle: Sendable, Hashable {
     private static let schemes = ["docker-image+blob://", "oci-layout+blob://"]
 
-    /// The identifier of the blob as a source, such as `docker-image+blob://HOST/NAME@sha256:…`.
+    /// The source identifier of the blob, such as `docker-image+blob://HOST/NAME@sha256:…`.
     package let identifier: String
     package let digest: Digest
 
-    /// Reads the attribute; nil when there is none.
+    /// Parses the attribute; returns nil if it is not set.
     init?(attributes: [String: String]) throws(GitError) {
         guard let text = attributes["git.bundle"], !text.isEmpty else { return nil }
         guard Self.schemes.contains(where: { text.hasPrefix($0) }), let at = text.lastIndex(of: "@"),
@@ -18,7 +18,7 @@ package struct GitBundle: Sendable, Hashable {
         else {
             throw .attribute("git.bundle", text, "use docker-image+blob:// or oci-layout+blob:// and a digest after @")
         }
-        // Clients look for these words.
+        // Clients match this text.
         guard attributes["git.checksum"]?.isEmpty == false else {
             throw .attribute("git.bundle", text, "git.bundle requires git.checksum to be set")
         }

@@ -6,39 +6,40 @@ internal import Interfaces
 internal import Processes
 internal import Tasks
 
-/// Runs Debian's git so that neither a repository nor this machine's configuration decides what it does.
+/// Runs git so that neither a repository nor the machine's configuration controls its behaviour.
 ///
-/// Addresses and logins go by the environment: an address can be no option, and no other user of the machine reads them.
+/// URLs and credentials are passed in the environment, where a URL cannot be mistaken for an option and other users
+/// cannot read them.
 struct GitCLI: Sendable {
     static let path = "/usr/bin/git"
-    /// The name under which the environment gives git the address of the repository.
+    /// The name of the remote that the environment configures.
     static let remoteName = "source"
     static let addressSetting = "remote.\(remoteName).url"
-    /// Other variables of the node that git needs for its way to the network.
+    /// The node's environment variables that git needs for network access.
     private static let inheritedVariables = [
         "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "no_proxy", "all_proxy",
         "GIT_SSL_CAINFO", "GIT_SSL_CAPATH", "SSL_CERT_FILE", "SSL_CERT_DIR",
     ]
-    /// What a repository could otherwise decide, and bounds for servers that hang.
+    /// Settings that disable repository-controlled behaviour and time out stalled servers.
     private static let settings = [
         ("core.hooksPath", "/dev/null"), ("core.fsmonitor", "false"), ("core.logAllRefUpdates", "false"),
         ("gc.auto", "0"), ("maintenance.auto", "false"), ("fetch.recurseSubmodules", "false"),
         ("advice.detachedHead", "false"), ("init.defaultBranch", "master"),
-        // Bytes a second, and the seconds for which a server may stay below that.
+        // Abort a transfer that stays below 1 byte per second for 60 seconds.
         ("http.lowSpeedLimit", "1"), ("http.lowSpeedTime", "60"),
     ]
     private static let stderrBytesMax = 16 << 10
 
-    /// Protocols that may be used, of git's names for them.
+    /// The allowed protocols, in the format of `GIT_ALLOW_PROTOCOL`.
     var protocols = "http:https:ssh:git"
-    /// The same for the remote itself, which may be a bundle on this node.
+    /// The protocols allowed for the remote itself, which may be a bundle on this node.
     var remoteProtocols: String?
     var settings: [(String, String)] = []
     var environment: [String] = []
-    /// Gets what git says while it works.
+    /// Receives git's standard error while it runs.
     var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
 
-    /// The same login for another repository.
+    /// Returns a git with the same credentials for another repository.
     func reading(_ remote: GitRemote) -> GitCLI {
         var program = self
         program.remoteProtocols = nil
@@ -47,16 +48,16 @@ struct GitCLI: Sendable {
         return program
     }
 
-    /// For what reads the remote itself.
+    /// The configuration for commands that read the remote itself.
     var forRemote: GitCLI {
         var program = self
         program.protocols = remoteProtocols ?? protocols
         return program
     }
 
-    /// What git is asked to do, and how long it may take.
+    /// The description and timeouts of a git command.
     struct Work: Sendable {
-        /// For messages: `fetch`, `read the refs of`.
+        /// The action for error messages, such as `fetch remote`.
         var action: String
         var remote: GitRemote
         var limits: WatchedProgram.Limits
@@ -82,20 +83,20 @@ struct GitCLI: Sendable {
         }
     }
 
-    /// Runs `git ARGUMENTS` and gives what it prints.
+    /// Runs `git ARGUMENTS` and returns its standard output.
     ///
-    /// - Throws: `GitError` with git's own words; `CancellationError`.
+    /// - Throws: `GitError` with git's error output; `CancellationError`.
     @discardableResult
     func run(_ arguments: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
         guard access(Self.path, X_OK) == 0 else { throw GitError.programMissing(Self.path, package: "git") }
         return try await runTool([Self.path] + arguments, in: directory, work)
     }
 
-    /// Runs another program under the same rules: its path, then its arguments.
+    /// Runs another program with the same environment and timeouts; `command` starts with its path.
     @discardableResult
     func runTool(_ command: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
         let program = WatchedProgram(
-            // Files of a tree have the same modes on every node.
+            // A fixed umask gives files the same modes on every node.
             command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
             environment: variables(for: work.remote), directory: directory, limits: work.limits)
         let cancellation = try CancellationSignal()
@@ -162,7 +163,7 @@ struct GitCLI: Sendable {
     }
 }
 
-/// What git says while it works: lines of text, and lines that it writes anew to tell how far it is.
+/// Splits git's standard error into text lines and progress updates.
 struct GitOutputParser: Sendable {
     enum Part: Sendable, Hashable {
         case line(String)
@@ -173,7 +174,7 @@ struct GitOutputParser: Sendable {
     private static let lineBytesMax = 4096
     private var rest: [UInt8] = []
 
-    /// Takes the next piece and gives what is complete by now.
+    /// Consumes more output and returns the lines that are complete.
     mutating func parse(_ piece: ArraySlice<UInt8>) -> [Part] {
         var parts: [Part] = []
         for byte in piece {
@@ -199,7 +200,7 @@ struct GitOutputParser: Sendable {
         return .progress(String(text[..<colon]), current: current, total: total)
     }
 
-    /// The lines that say why git failed.
+    /// Extracts the last 20 text lines, which explain a failure.
     static func errorOutput(_ bytes: [UInt8]) -> String {
         var parser = GitOutputParser()
         return parser.parse(bytes[...] + [10]).compactMap { if case .line(let line) = $0 { line } else { nil } }

@@ -2,16 +2,16 @@ internal import Files
 internal import Foundation
 internal import Glibc
 
-/// Writes the files of a commit, and of its submodules, into an empty directory.
+/// Checks out a commit and its submodules into an empty directory.
 struct GitCheckout: Sendable {
     let program: GitCLI
     let request: GitRequest
     let revision: GitRevision
     /// The bare repository that has the commit.
     let repository: String
-    /// A directory for what is only needed meanwhile.
+    /// A directory for temporary files.
     let scratch: String
-    /// Where the files go.
+    /// The destination directory.
     let root: String
 
     private var commit: String { revision.object + "^{commit}" }
@@ -23,7 +23,7 @@ struct GitCheckout: Sendable {
         if request.keepsGitDirectory, request.directory.isEmpty {
             try await keepRepository()
         } else {
-            // A part of a repository is none: it has no `.git`, as in BuildKit.
+            // A checkout of a subdirectory has no `.git`, as in BuildKit.
             let tree = request.directory.isEmpty ? root : root + "/checkout-" + UUID().uuidString
             try await writeFiles(to: tree)
             if tree != root { try moveDirectory(from: tree) }
@@ -37,26 +37,27 @@ struct GitCheckout: Sendable {
         try await find([".", "-exec", "/usr/bin/touch", "--no-dereference", "--date=@\(seconds)", "--", "{}", "+"])
     }
 
-    /// Only the files: submodules are fetched into a repository that is gone afterwards, so that no commit of a remote can
-    /// leave anything for another one.
+    /// Checks out the files without `.git`.
+    ///
+    /// Submodules are fetched into a temporary repository, so that one commit cannot affect the checkout of another.
     private func writeFiles(to tree: String) async throws {
         let own = scratch + "/repository"
         try FileManager.default.createDirectory(atPath: tree, withIntermediateDirectories: true)
         try await git(["init", "--quiet", "--bare", "--template=", format, own], in: "/")
         try FileManager.default.createDirectory(atPath: own + "/objects/info", withIntermediateDirectories: true)
         try Data((repository + "/objects\n").utf8).write(to: URL(fileURLWithPath: own + "/objects/info/alternates"))
-        // It may go while this looks: then a fetch has brought the whole history.
+        // The file disappears if a concurrent fetch unshallows the repository.
         if let shallow = FileManager.default.contents(atPath: repository + "/shallow") {
             try shallow.write(to: URL(fileURLWithPath: own + "/shallow"))
         }
         let place = ["--git-dir=" + own, "--work-tree=" + tree]
         try await git(place + ["read-tree", "--reset", "-u", commit], in: tree)
         guard try await writeSubmodules(place, in: tree) else { return }
-        // Each names a repository that is not in the tree.
+        // These `.git` files point to repositories outside the tree.
         try await find([tree, "-name", ".git", "-prune", "-exec", "/bin/rm", "-rf", "--", "{}", "+"])
     }
 
-    /// A repository of its own with this one commit, under the name of the ref that was asked for.
+    /// Checks out a standalone repository with this one commit, under the requested ref.
     private func keepRepository() async throws {
         let directory = root + "/.git"
         try await git(["init", "--quiet", "--template=", format, root], in: root)
@@ -77,7 +78,7 @@ struct GitCheckout: Sendable {
         try await git(place + ["config", "remote.origin.fetch", "+refs/heads/*:refs/remotes/origin/*"], in: root)
     }
 
-    /// One file with the ref and its whole history, which git can fetch from.
+    /// Writes a bundle with the ref and its full history.
     private func writeBundle() async throws {
         let own = scratch + "/repository"
         let ref = revision.ref.hasPrefix("refs/") ? revision.ref : "refs/heads/main"
@@ -90,10 +91,10 @@ struct GitCheckout: Sendable {
         try await git(["--git-dir=" + own, "bundle", "create", "--quiet", root + "/bundle", ref], in: "/")
     }
 
-    /// Returns whether there are any.
+    /// Checks out the submodules; returns whether there are any.
     @discardableResult
     private func writeSubmodules(_ place: [String], in tree: String) async throws -> Bool {
-        // Addresses of submodules may be relative to it.
+        // Submodule URLs may be relative to this URL.
         try await git(place + ["config", "remote.origin.url", request.remote.shownURL], in: tree)
         var status = stat()
         guard !request.skipsSubmodules, lstat(tree + "/.gitmodules", &status) == 0 else { return false }
@@ -107,9 +108,9 @@ struct GitCheckout: Sendable {
         return true
     }
 
-    /// Makes a directory of the checkout the root, and removes the rest.
+    /// Moves a subdirectory of the checkout to the root, and removes the rest.
     ///
-    /// Only what is a directory itself counts: a link could lead to this machine's files.
+    /// Symbolic links are not followed, because they could point to the node's files.
     private func moveDirectory(from tree: String) throws {
         let noDirectory = GitError.directory(request.directory, remote: request.remote.shownURL)
         var directory = try FileDescriptor.open(tree, O_RDONLY | O_DIRECTORY)

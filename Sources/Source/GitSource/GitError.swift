@@ -1,19 +1,19 @@
 internal import Interfaces
 
-/// Why a repository could not be read.
+/// An error while reading a git repository.
 package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
-    /// The source names no repository that may be read: what it says, and why not.
+    /// An invalid or forbidden URL, and the reason.
     case address(String, String)
-    /// An attribute of the source makes no sense: its name, value and what to write.
+    /// An invalid source attribute: its name, its value and the remedy.
     case attribute(String, String, String)
     case ref(String)
     case unknownRef(String, remote: String)
     case checksumForm(String)
     case checksum(wanted: String, actual: String)
     case noSSHAgent(String)
-    /// A program that reads repositories is not on this node: its path and Debian's package.
+    /// A required program is missing on this node: its path and its Debian package.
     case programMissing(String, package: String)
-    /// Git's own words for what went wrong.
+    /// Git failed, with its error output.
     case failed(action: String, remote: String, stderr: String)
     case stopped(action: String, remote: String, why: String)
     case directory(String, remote: String)
@@ -23,7 +23,7 @@ package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
         switch self {
         case .address(let text, let why): "invalid git address \"\(text)\": \(why)"
         case .attribute(let name, let value, let remedy): "invalid source attribute \(name)=\(value): \(remedy)"
-        // Clients look for the first words of these.
+        // Clients match the start of these messages.
         case .ref(let ref): "invalid git ref \"\(ref)\": use a branch, a tag or a full commit hash"
         case .unknownRef(let ref, let remote):
             "repository does not contain ref \(ref): \(remote); use a branch, a tag or a full commit hash"

@@ -1,29 +1,29 @@
 internal import Foundation
 
-/// Brings one object of a remote, and what it consists of, into a bare repository of this node.
+/// Fetches one commit or tag, and the objects it needs, into a bare repository on this node.
 struct GitFetch: Sendable {
     let program: GitCLI
     let remote: GitRemote
     let object: String
-    /// The bare repository; it is made when it does not exist.
+    /// The bare repository, created if it does not exist.
     let repository: String
 
-    /// A file that is there while git fetches, and stays when git is killed.
+    /// A marker file that exists during a fetch, and remains if git is killed.
     private static let unfinished = "/peerbuild-unfinished"
 
     static func objectFormat(of object: String) -> String { object.utf8.count == 64 ? "sha256" : "sha1" }
 
-    /// The ref that says that an object is here with all that belongs to it.
+    /// Returns the ref that marks an object as completely fetched.
     static func ref(of object: String) -> String { "refs/kept/" + object }
 
-    /// Whether a repository has the object with all that belongs to it.
+    /// Whether a repository has the object and everything it needs.
     static func has(_ object: String, in repository: String) -> Bool {
         FileManager.default.fileExists(atPath: repository + "/" + ref(of: object))
     }
 
-    /// By the object's own name, so that it is the one that the ref meant when it was asked for.
+    /// Fetches by object id, so that the result is the resolved commit even if the ref has moved.
     ///
-    /// - Throws: `GitError`: also if the remote does not have it.
+    /// - Throws: `GitError`, also if the remote does not have the object.
     func run() async throws {
         let kept = Self.ref(of: object)
         if !FileManager.default.fileExists(atPath: repository + "/HEAD") { try await make() }
@@ -33,7 +33,7 @@ struct GitFetch: Sendable {
         do {
             try await fetch(["--depth=1"], [object + ":" + kept])
         } catch GitError.failed(_, _, let stderr) where stderr.contains("shallow") {
-            // A server that only gives files.
+            // The dumb HTTP protocol does not support shallow fetches.
             try await fetch([], [object + ":" + kept])
         } catch GitError.failed(_, _, let stderr)
             where stderr.contains("not our ref") || stderr.contains("unadvertised object")
@@ -43,7 +43,9 @@ struct GitFetch: Sendable {
         try? FileManager.default.removeItem(atPath: mark)
     }
 
-    /// Removes locks and parts of packs that a git left which was killed: nobody else fetches into the repository.
+    /// Removes the locks and partial packs of a killed git.
+    ///
+    /// No other process fetches into the repository.
     private func removeStaleFiles() async throws {
         guard FileManager.default.fileExists(atPath: repository + Self.unfinished) else { return }
         try await program.runTool(
@@ -53,7 +55,7 @@ struct GitFetch: Sendable {
             ], in: "/", .local("clean up the repository of", remote))
     }
 
-    /// Brings the commit and its directories; files come when they are read, from the same remote.
+    /// Fetches the commit and its trees as a partial clone; blobs are fetched from the same remote on demand.
     func runWithoutBlobs() async throws {
         try await make()
         try await fetch(["--depth=1", "--filter=blob:none"], [object + ":" + Self.ref(of: object)])
@@ -75,14 +77,14 @@ struct GitFetch: Sendable {
             arguments + options + [GitCLI.remoteName] + refs, in: "/", .transfer("fetch remote", remote))
     }
 
-    /// For a server that gives only what its refs name: the object may lie anywhere below them.
+    /// Fetches all branches and tags, for servers that do not allow fetching by object id.
     private func fetchAll() async throws {
         let isShallow = FileManager.default.fileExists(atPath: repository + "/shallow")
-        // Pruned first: a branch may now have the name of a directory of branches. Quiet: there may be many.
+        // --prune: a new branch may have the name of an old directory of branches. --quiet: there may be many refs.
         try await fetch(
             ["--quiet", "--prune"] + (isShallow ? ["--unshallow"] : []),
             ["+refs/heads/*:refs/all/heads/*", "+refs/tags/*:refs/all/tags/*"])
-        // Says so, if it still isn't there.
+        // This fails if the object is still missing.
         try await program.run(
             ["--git-dir=" + repository, "update-ref", Self.ref(of: object), object], in: "/",
             .local("find \(object) in", remote))

@@ -1,30 +1,30 @@
-/// A commit or an annotated tag as git stores it: lines of headers, an empty line, a message.
+/// A raw git commit or annotated tag: header lines, an empty line, and a message.
 package struct GitObject: Sendable, Hashable {
     package let bytes: [UInt8]
 
     package init(_ bytes: [UInt8]) { self.bytes = bytes }
 
-    /// Seconds since 1970 at which the commit was made; nil for a tag.
+    /// The committer time in Unix seconds; nil for a tag.
     package var committed: Int64? {
         for line in bytes.split(separator: 10, omittingEmptySubsequences: false) {
             if line.isEmpty { return nil }
             guard line.starts(with: Array("committer ".utf8)) else { continue }
-            // `committer NAME <ADDRESS> SECONDS ZONE`: a name may hold anything but `<` and line breaks.
+            // `committer NAME <ADDRESS> SECONDS ZONE`; the name may contain anything but `<` and newlines.
             let words = String(decoding: line, as: UTF8.self).split(separator: " ")
             return words.count > 2 ? Int64(words[words.count - 2]) : nil
         }
         return nil
     }
 
-    /// The signature, and what it was made over; nil when there is none.
+    /// The signature and the signed content; nil for an unsigned object.
     package var signed: (content: [UInt8], signature: String)? {
         headerSignature ?? trailingSignature
     }
 
-    /// A commit has it in a header, whose further lines begin with a blank.
+    /// A commit's signature: a header whose continuation lines start with a space.
     private var headerSignature: (content: [UInt8], signature: String)? {
         let names = ["gpgsig ", "gpgsig-sha256 "].map { Array($0.utf8) }
-        // A commit may have one for each of its two names; the first line says which one it has here.
+        // A commit may have both a SHA-1 and a SHA-256 signature; the length of the tree id tells which applies.
         let own = names[bytes.prefix { $0 != 10 }.count > "tree ".count + 40 ? 1 : 0]
         var (content, signature): ([UInt8], [UInt8]) = ([], [])
         var (isHead, isSignature, isOwn) = (true, false, false)
@@ -46,7 +46,7 @@ package struct GitObject: Sendable, Hashable {
         return signature.isEmpty ? nil : (content + rest, String(decoding: signature, as: UTF8.self))
     }
 
-    /// A tag has it at the end of its message.
+    /// A tag's signature, at the end of its message.
     private var trailingSignature: (content: [UInt8], signature: String)? {
         let marks = ["-----BEGIN PGP SIGNATURE-----", "-----BEGIN SSH SIGNATURE-----"].map { Array($0.utf8) }
         guard bytes.starts(with: Array("object ".utf8)) else { return nil }

@@ -1,20 +1,21 @@
 internal import Foundation
 
-/// The address of a repository that git may be given: HTTP, SSH or git's own protocol, and nothing that runs a program
-/// or reads this node's files.
+/// A validated repository URL.
+///
+/// Only HTTP, SSH and the git protocol are accepted; other transports could run programs or read the node's files.
 package struct GitRemote: Sendable, Hashable {
     private static let schemes: Set<String> = ["http", "https", "ssh", "git"]
 
-    /// As git takes it, with a user and a password if it has them.
+    /// The URL for git, including any user and password.
     package let url: String
     /// `http`, `https`, `ssh` or `git`.
     package let scheme: String
     /// The host with its port.
     package let host: String
-    /// The address without a password: for messages, keys of the cache and what is kept in a tree.
+    /// The URL without credentials, for messages, cache keys and `.git/config`.
     package let shownURL: String
 
-    /// Reads `SCHEME://…` or `user@host:path`; anything else is taken as what follows `https://`.
+    /// Parses `SCHEME://…` or `user@host:path`; any other text gets the scheme `https://`.
     package init(_ text: String) throws(GitError) {
         let isPlain = text.unicodeScalars.allSatisfy { $0.value > 0x20 && $0.value != 0x7f }
         guard isPlain, text.utf8.count <= 4096 else {
@@ -43,12 +44,12 @@ package struct GitRemote: Sendable, Hashable {
         url = scheme + "://" + rest
         self.scheme = scheme
         self.host = String(host)
-        // A user of HTTP is a login, or a token; one of SSH is a part of the place.
+        // An HTTP user is a credential or token; an SSH user is part of the location.
         let shown = scheme == "ssh" ? login?.prefix { $0 != ":" } : nil
         shownURL = scheme + "://" + (shown.map { $0 + "@" } ?? "") + host + path
     }
 
-    /// `user@host:path`.
+    /// Parses the scp-like form `user@host:path`.
     private static func shortForm(_ text: String) -> (user: Substring, host: Substring, path: Substring)? {
         guard let at = text.firstIndex(of: "@") else { return nil }
         let rest = text[text.index(after: at)...]
@@ -56,26 +57,26 @@ package struct GitRemote: Sendable, Hashable {
         return (text[..<at], rest[..<colon], rest[rest.index(after: colon)...])
     }
 
-    /// A text of git without the login that the address carries.
+    /// Removes the URL's credentials from git's output.
     func masked(_ text: String) -> String {
         guard isHTTP, let login = Self.login(in: url) else { return text }
         let user = login.prefix { $0 != ":" }
         return text.replacingOccurrences(of: login + "@", with: "").replacingOccurrences(of: user + "@", with: "")
     }
 
-    /// What stands before the host's `@`.
+    /// Returns the user information before the host's `@`.
     private static func login(in url: String) -> Substring? {
         let rest = url.firstRange(of: "://").map { url[$0.upperBound...] } ?? url[...]
         let authority = rest.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
         return authority.lastIndex(of: "@").map { authority[..<$0] }
     }
 
-    /// An address for messages about it, without its login.
+    /// Removes the credentials from a URL, for messages.
     private static func shown(_ text: String) -> String {
         login(in: text).map { text.replacingOccurrences(of: $0 + "@", with: "") } ?? text
     }
 
-    /// The user and the password that the address of an HTTP server carries; nil when there are none.
+    /// The user and password in an HTTP URL, if any.
     var login: String? { isHTTP ? Self.login(in: url).map(String.init) : nil }
 
     /// `SCHEME://HOST/`.
@@ -83,7 +84,9 @@ package struct GitRemote: Sendable, Hashable {
 
     var isHTTP: Bool { scheme.hasPrefix("http") }
 
-    /// Addresses that the repository's token is for: those of GitHub share one, as submodules often lie there too.
+    /// The URL prefix to which the token is sent.
+    ///
+    /// All of GitHub shares one scope, because submodules are often there too.
     var tokenScope: String {
         ["https://github.com/", "https://www.github.com/"].first { shownURL.hasPrefix($0) } ?? shownURL
     }

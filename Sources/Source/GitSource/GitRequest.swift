@@ -1,39 +1,39 @@
 internal import Foundation
 
-/// What a git source asks for, as a definition gives it.
+/// The parsed identifier and attributes of a git source.
 package struct GitRequest: Sendable, Hashable {
-    /// What times files get.
+    /// The source of file timestamps (`git.mtime`).
     package enum FileTimes: String, Sendable, Hashable { case checkout, commit }
 
     package var remote: GitRemote
-    /// Branch, tag or commit; empty is the default branch.
+    /// A branch, tag or commit; empty for the default branch.
     package var ref: String
-    /// Path of the directory that becomes the root; empty is the repository's own.
+    /// The subdirectory to check out; empty for the repository's root.
     package var directory: String
-    /// The commit, or the beginning of its hash, that the ref has to mean.
+    /// The commit hash, or a prefix of it, to which the ref must resolve.
     package var checksum: String
     package var keepsGitDirectory: Bool
     package var skipsSubmodules: Bool
     package var fileTimes: FileTimes
-    /// Whether the checksum is fetched as it is, without a look at what the ref means.
+    /// Whether the commit in `checksum` is fetched without resolving the ref.
     package var fetchesByCommit: Bool
-    /// Names of the client's secrets for HTTP: a token, and a whole header.
+    /// The names of the client's HTTP secrets: a token, and a complete header.
     var tokenSecret: String?
     var headerSecret: String?
-    /// Id of the client's SSH agent.
+    /// The id of the client's SSH agent.
     var sshAgent: String?
-    /// Lines of a `known_hosts` file; without them any host is trusted.
+    /// The content of a `known_hosts` file; without it, any host key is trusted.
     var knownHosts: String?
-    /// Who must have signed it.
+    /// The required signature, if any.
     var signature: GitSignature?
-    /// What is read in place of the remote; nil when the remote is.
+    /// The bundle that replaces the remote, if any.
     package var bundle: GitBundle?
-    /// Whether the result is one file, a bundle of the ref with its history, and not the files of the commit.
+    /// Whether the result is a bundle of the ref with its history instead of a checkout.
     package var makesBundle: Bool
 
-    /// Reads `git://HOST/PATH[#REF[:DIRECTORY]]` and its `git.*` attributes.
+    /// Parses `git://HOST/PATH[#REF[:DIRECTORY]]` and its `git.*` attributes.
     ///
-    /// - Throws: `GitError` for what is invalid, contradicts itself, or is not supported.
+    /// - Throws: `GitError` for invalid, conflicting or unsupported values.
     package init(identifier: String, attributes: [String: String]) throws(GitError) {
         let place = identifier.hasPrefix("git://") ? identifier.dropFirst("git://".count) : identifier[...]
         let parts = place.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
@@ -64,7 +64,9 @@ package struct GitRequest: Sendable, Hashable {
         try check()
     }
 
-    /// - Throws: `GitError` for attributes that exclude each other; clients look for the words.
+    /// Rejects conflicting attributes.
+    ///
+    /// Clients match the error texts.
     private func check() throws(GitError) {
         if makesBundle, keepsGitDirectory || !directory.isEmpty {
             let other = keepsGitDirectory ? "git.keepgitdir" : "git.subdir"
@@ -78,21 +80,21 @@ package struct GitRequest: Sendable, Hashable {
         }
     }
 
-    /// Whether the text is the whole name of an object: SHA-1 or SHA-256.
+    /// Whether the text is a full SHA-1 or SHA-256 object id.
     package static func isCommit(_ text: String) -> Bool {
         let digits = text.utf8
         return (digits.count == 40 || digits.count == 64)
             && digits.allSatisfy { (48...57).contains($0) || (97...102).contains($0) }
     }
 
-    /// Whether git could have a ref of that name; it may contain no pattern, no range and no option.
+    /// Whether the text can be a ref name: it contains no pattern, range or option.
     private static func isRef(_ text: String) -> Bool {
         let forbidden = Set("~^:?*[\\".unicodeScalars)
         return text.utf8.count <= 1024 && !text.hasPrefix("-") && !text.contains("..") && !text.contains("@{")
             && text.unicodeScalars.allSatisfy { $0.value > 0x20 && $0.value != 0x7f && !forbidden.contains($0) }
     }
 
-    /// The path without `.`, `..` and doubled slashes: it cannot lead out of the repository.
+    /// Normalises a subdirectory so that it cannot escape the repository.
     private static func path(_ text: String) throws(GitError) -> String {
         guard !text.unicodeScalars.contains(where: { $0.value == 0 }) else {
             throw .attribute("subdir", text, "use the path of a directory")
@@ -100,7 +102,7 @@ package struct GitRequest: Sendable, Hashable {
         return cleaned(text)
     }
 
-    /// The same for a path on a host.
+    /// Resolves `.`, `..` and repeated slashes in a path.
     static func cleaned(_ text: String) -> String {
         var parts: [Substring] = []
         for part in text.split(separator: "/") where part != "." {
@@ -109,23 +111,24 @@ package struct GitRequest: Sendable, Hashable {
         return parts.joined(separator: "/")
     }
 
-    /// Whether the object is asked for by its own name, whatever the ref means.
+    /// Whether the request selects the object by id instead of by ref.
     private var namesCommit: Bool { Self.isCommit(ref) || fetchesByCommit || bundle != nil && ref.isEmpty }
 
-    /// The object that is asked for by its own name; nil when the remote has to say what the ref means.
+    /// The requested object id; nil if the remote must resolve the ref.
     var pinned: String? {
         guard namesCommit else { return nil }
         return Self.isCommit(ref) ? ref : checksum
     }
 
-    /// The one way to write a source of this repository, ref and directory, as rules about sources name it:
-    /// `git://HOST/PATH[#REF[:DIRECTORY]]`.
+    /// The canonical identifier that source policies match: `git://HOST/PATH[#REF[:DIRECTORY]]`.
     ///
-    /// It holds no login and no transport: `git.fullurl` has those. The host is in lower case, without the port that its
-    /// scheme has anyway.
+    /// Credentials and transport are omitted; `git.fullurl` has them. The host is in lower case, without its scheme's
+    /// default port.
     package var identifier: String { identifier(at: remote.place) }
 
-    /// The same with the host as the client has written it: BuildKit names the source so, and rules may, too.
+    /// The identifier with the host as the client wrote it.
+    ///
+    /// BuildKit uses this form, so policies may match it too.
     package var writtenIdentifier: String { identifier(at: remote.host) }
 
     private func identifier(at host: String) -> String {
@@ -137,7 +140,7 @@ package struct GitRequest: Sendable, Hashable {
 extension GitRemote {
     private static let ports = ["http": 80, "https": 443, "ssh": 22, "git": 9418]
 
-    /// The host in lower case, with its port unless that is the scheme's own.
+    /// The host in lower case, with its port unless that is the scheme's default.
     fileprivate var place: String {
         let text = (host.removingPercentEncoding ?? host).lowercased()
         // Colons in brackets belong to an IPv6 address.
@@ -150,7 +153,7 @@ extension GitRemote {
         return name + ":" + (Int(port).map(String.init) ?? String(port))
     }
 
-    /// The path on the host, from `/`, without `.`, `..` and doubled slashes.
+    /// The absolute, normalised path on the host.
     fileprivate var path: String {
         let rest =
             if let mark = url.firstRange(of: "://") {

@@ -1,12 +1,12 @@
-/// What a ref means now.
+/// The object to which a ref resolved.
 package struct GitRevision: Sendable, Hashable {
-    /// The whole name of the ref, such as `refs/heads/main`; the object's own name when it was asked for by that.
+    /// The full ref name, such as `refs/heads/main`, or the object id if that was requested.
     package var ref: String
-    /// What the ref points at: a commit, or the object of an annotated tag.
+    /// The id of the commit or annotated tag that the ref points to.
     package var object: String
     /// The commit of an annotated tag; nil for a commit.
     package var commit: String?
-    /// Who may have the files of its submodules; nil when there are none, or they are left out.
+    /// The clients that may share the submodules' files; nil if there are no submodules or they are skipped.
     var submoduleScope: String?
 
     package init(ref: String, object: String, commit: String? = nil) {
@@ -15,9 +15,9 @@ package struct GitRevision: Sendable, Hashable {
         self.commit = commit
     }
 
-    /// Reads what `git ls-remote --symref` says of `HEAD`, or of a ref and `REF^{}`.
+    /// Parses the output of `git ls-remote --symref` for `HEAD`, or for a ref and `REF^{}`.
     ///
-    /// A name that several refs have means, in this order, the one that `refs/` makes whole, the branch, the tag.
+    /// An ambiguous name resolves to `refs/NAME` first, then the branch, then the tag.
     ///
     /// - Throws: `GitError.unknownRef`.
     package init(listing: String, request: GitRequest) throws(GitError) {
@@ -50,10 +50,10 @@ package struct GitRevision: Sendable, Hashable {
         throw .unknownRef(request.ref, remote: request.remote.shownURL)
     }
 
-    /// The commit, as far as it is known without the object.
+    /// The commit id; for a tag that was requested by id, the tag's id.
     package var commitName: String { commit ?? object }
 
-    /// - Throws: `GitError.checksum` unless the hash of the commit, or of its tag, begins so.
+    /// Throws `GitError.checksum` unless the id of the commit or its tag starts with `checksum`.
     func check(_ checksum: String) throws(GitError) {
         let names = [object, commit].compactMap(\.self)
         guard checksum.isEmpty || names.contains(where: { $0.hasPrefix(checksum) }) else {
@@ -61,10 +61,10 @@ package struct GitRevision: Sendable, Hashable {
         }
     }
 
-    /// What makes two trees of git sources the same, at whichever node they were fetched.
+    /// Returns the values that identify a checkout in its cache key, on any node.
     ///
-    /// The remote is a part of it: whoever may read one repository, or has one of his own, could else name the commit of
-    /// another one and get its files.
+    /// The remote is included: otherwise a client with access to one repository could name a commit of another and
+    /// receive its cached files.
     package func identity(of request: GitRequest) -> [String] {
         var identity = [request.keepsGitDirectory || request.makesBundle ? object : commitName]
         identity += [request.remote.shownURL, "subdir=" + request.directory]
@@ -78,18 +78,18 @@ package struct GitRevision: Sendable, Hashable {
     }
 }
 
-/// The attributes by which a home node tells the node that fetches a source which object it has found.
+/// The attributes that pass the coordinator's resolved revision to the node that fetches the source.
 extension GitRevision {
     private static let (refName, objectName) = ("peerbuild.git.ref", "peerbuild.git.object")
 
-    /// What a home node has found; nil in a definition as a client sends it.
+    /// Reads the revision that the coordinator stored; nil for a definition as the client sent it.
     package init?(foundIn attributes: [String: String]) {
         guard let ref = attributes[Self.refName], let object = attributes[Self.objectName], GitRequest.isCommit(object)
         else { return nil }
         self.init(ref: ref, object: object)
     }
 
-    /// Adds it to the attributes of a source, or removes what a client may have put there.
+    /// Stores a revision in a source's attributes; nil removes values that a client may have set.
     package static func store(_ revision: GitRevision?, in attributes: inout [String: String]) {
         attributes[refName] = revision?.ref
         attributes[objectName] = revision?.object

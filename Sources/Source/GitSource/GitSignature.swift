@@ -1,18 +1,18 @@
 internal import Signatures
 
-/// Who must have signed a commit, or the tag that names it (`git.sig.*`).
+/// The required signature of a commit or of the tag that points to it (`git.sig.*`).
 package struct GitSignature: Sendable, Hashable {
-    /// Public keys of OpenPGP in armor, or of SSH, one a line.
+    /// Armored OpenPGP public keys, or SSH public keys with one per line.
     package var keys: String
     package var rejectsExpiredKeys = false
     package var requiresSignedTag = false
     /// Whether only the commit's own signature counts.
     package var ignoresTag = false
 
-    /// Demands a signature by one of the keys.
+    /// Requires a signature by one of the keys.
     package init(keys: String) { self.keys = keys }
 
-    /// Reads the attributes; nil when there are none.
+    /// Parses the attributes; returns nil if none is set.
     init?(attributes: [String: String]) throws(GitError) {
         guard attributes.keys.contains(where: { $0.hasPrefix("git.sig.") }) else { return nil }
         keys = attributes["git.sig.pubkey"] ?? ""
@@ -22,7 +22,7 @@ package struct GitSignature: Sendable, Hashable {
         ignoresTag = attributes["git.sig.ignoresignedtag"] == "true"
     }
 
-    /// Checks the tag, and the commit if the tag is absent or not signed so; `remote` is for messages.
+    /// Verifies the tag, or the commit if there is no validly signed tag; `remote` is for messages.
     ///
     /// - Throws: `GitError.signature`.
     package func verify(commit: GitObject, tag: GitObject?, remote: String) async throws {
@@ -45,7 +45,7 @@ package struct GitSignature: Sendable, Hashable {
             throw DetachedSignature.Failure(description: "git object is not signed")
         }
         guard var signature = DetachedSignature(signed.signature, keys: keys) else {
-            // Clients look for the first words.
+            // Clients match the start of the message.
             let what =
                 signed.signature.contains("BEGIN SSH SIGNATURE")
                 ? "failed to parse ssh public key" : "failed to read armored public key"

@@ -6,12 +6,12 @@ package import Snapshots
 internal import Synchronization
 internal import Tasks
 
-/// Git repositories as sources: finds out what a ref means, fetches it once, and makes a tree of it.
+/// The git source: resolves a ref, fetches its commit once, and checks it out into a layer.
 package final class GitSource: Sendable {
-    /// The objects behind a revision.
+    /// The raw objects of a revision.
     package struct Objects: Sendable, Hashable {
         package var commit: GitObject
-        /// The annotated tag that names the commit; nil when the ref points at the commit itself.
+        /// The annotated tag; nil if the ref points directly to the commit.
         package var tag: GitObject?
     }
 
@@ -22,21 +22,21 @@ package final class GitSource: Sendable {
     }
 
     private let snapshots: SnapshotStore
-    /// What is kept of remotes between builds.
+    /// The bare repositories that are cached between builds.
     package let store: RepositoryStore
     private let forwardAgent: SSHAgentForwarder
-    /// Where the blob of a bundle lies.
+    /// Returns the path of a bundle's blob.
     private let blobPath: @Sendable (Digest) -> String
-    /// What refs mean: the same for the rest of a session.
+    /// Resolved refs, which stay fixed for the rest of a session.
     private let sessionCache = Mutex(SessionMemory<RefQuery, GitRevision>())
-    /// What was found for the keys of sources.
+    /// Resolved revisions by source cache key.
     private let revisionsByKey = Mutex<[String: GitRevision]>([:])
     private static let revisionsByKeyMax = 10_000
     private let submodules = SubmoduleCache()
-    /// Who may have the submodules of what a session reads.
+    /// The submodule scope of each commit that a session has read.
     private let submoduleScope = Mutex(SessionMemory<CommitLocation, String>())
 
-    /// Makes a source that keeps repositories in `directory`, which is made when needed.
+    /// Creates a source that caches repositories in `directory`, which is created if necessary.
     package init(
         snapshots: SnapshotStore, directory: String, blobPath: @escaping @Sendable (Digest) -> String,
         forwardAgent: @escaping SSHAgentForwarder
@@ -47,7 +47,7 @@ package final class GitSource: Sendable {
         store = try RepositoryStore(root: directory)
     }
 
-    /// Keeps what a source's key stands for, for the fetch that follows.
+    /// Caches the revision of a source's cache key for the fetch that follows.
     package func cache(_ revision: GitRevision, as key: String) {
         revisionsByKey.withLock { revisionsByKey in
             if revisionsByKey.count >= Self.revisionsByKeyMax { revisionsByKey = [:] }
@@ -55,15 +55,15 @@ package final class GitSource: Sendable {
         }
     }
 
-    /// What a source's key stands for; nil when it was found long ago.
+    /// Returns the revision of a source's cache key; nil if it has been evicted.
     package func cachedRevision(as key: String) -> GitRevision? { revisionsByKey.withLock { $0[key] } }
 
-    /// What the ref means now, after the remote has let the client in.
+    /// Resolves the ref, which also proves that the client may read the remote.
     ///
-    /// What it meant to one of `sessions` before, the context's own if there are none, holds for all of them: a build sees
-    /// one commit.
+    /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build
+    /// sees one commit.
     ///
-    /// - Throws: `GitError`: also if the checksum is another one, or a demanded signature is missing.
+    /// - Throws: `GitError`, also if the checksum differs or a required signature is missing.
     package func resolve(
         _ request: GitRequest, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> GitRevision {
@@ -95,7 +95,7 @@ package final class GitSource: Sendable {
         let listing = try await store.withScratch { scratch in
             try await login(request, context).use(in: scratch) { program in
                 var program = program
-                // No repository that this directory lies in has a say.
+                // Ignore the configuration of any repository that contains this directory.
                 program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
                 return try await program.forRemote.run(
                     ["ls-remote", "--symref", GitCLI.remoteName] + patterns, in: scratch,
@@ -106,9 +106,9 @@ package final class GitSource: Sendable {
         return try GitRevision(listing: String(decoding: listing, as: UTF8.self), request: request)
     }
 
-    /// What the ref means now, and who may share its files: the remote, and those of its submodules, let the client in.
+    /// Resolves the ref and determines which clients may share its checkout, by checking access to its submodules.
     ///
-    /// - Throws: As `resolve`.
+    /// - Throws: the same errors as `resolve`.
     package func identify(
         _ request: GitRequest, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> GitRevision {
@@ -116,7 +116,7 @@ package final class GitSource: Sendable {
         guard !request.skipsSubmodules, !request.makesBundle else { return revision }
         let place = CommitLocation(remote: request.remote, object: revision.object)
         guard submodules[place]?.isEmpty != true else { return revision }
-        // Without a login there is nothing in the tree but what everybody may read: one fetch serves all.
+        // An anonymous checkout contains only public files, so all clients can share it.
         guard try await login(request, context).credentialsHash() != GitAuthentication.anonymous else { return revision }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
         if let known = submoduleScope.withLock({ submoduleScope in sessions.compactMap { submoduleScope[$0, place] }.first }) {
@@ -149,10 +149,10 @@ package final class GitSource: Sendable {
         let isBundle = request.bundle != nil
         if !isBundle {
             let outcome = try await checkSubmodules()
-            // Logins change with each job, or cannot be told apart: nobody could share what is not known of.
+            // Credentials often change with each CI job, so an unknown outcome would prevent all sharing.
             guard outcome == .unknown, submodules[place] == nil else { return outcome }
         }
-        // The files are needed anyway, and their list is here with them.
+        // The commit must be fetched anyway, and it contains the submodule list.
         let isListed = try await withObject(revision, request, context) { [submodules] program, repository, _ in
             do {
                 _ = try await submodules.load(place) {
@@ -160,7 +160,7 @@ package final class GitSource: Sendable {
                 }
                 return true
             } catch {
-                // Git itself may be able to check them out.
+                // Git may still be able to check the submodules out.
                 try Task.checkCancellation()
                 return false
             }
@@ -169,7 +169,7 @@ package final class GitSource: Sendable {
         return try await checkSubmodules()
     }
 
-    /// The commit, and the tag if there is one, as git stores them.
+    /// Returns the raw commit, and the tag if there is one.
     package func objects(
         of revision: GitRevision, _ request: GitRequest, context: OperationContext
     ) async throws -> Objects {
@@ -187,7 +187,7 @@ package final class GitSource: Sendable {
         }
     }
 
-    /// The files of a revision as a layer.
+    /// Checks out a revision as a layer.
     package func tree(
         _ request: GitRequest, _ revision: GitRevision, context: OperationContext
     ) async throws -> LayerChain {
@@ -208,12 +208,12 @@ package final class GitSource: Sendable {
         }
     }
 
-    /// Runs `body` with a repository that has the object, and a directory for itself.
+    /// Runs `body` with a repository that has the object, and with a scratch directory.
     private func withObject<Value: Sendable>(
         _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext,
         _ body: @escaping @Sendable (GitCLI, _ repository: String, _ scratch: String) async throws -> Value
     ) async throws -> Value {
-        // What a bundle holds says nothing of the remote, and gives no access to what is here of it.
+        // A bundle gets its own repository: it proves no access to the remote's cached objects.
         let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
         return try await store.withScratch { scratch in
             try await login(request, context).use(in: scratch) { [store] program in
@@ -243,7 +243,7 @@ package final class GitSource: Sendable {
     }
 }
 
-/// Tells a build what git says.
+/// Forwards git's output to the build's log and progress.
 private final class GitProgressLogger: Sendable {
     private let context: OperationContext
     private let parser = Mutex(GitOutputParser())
@@ -255,7 +255,7 @@ private final class GitProgressLogger: Sendable {
             switch part {
             case .line(let line): context.log(2, Array((line + "\n").utf8))
             case .progress(let name, let current, let total):
-                // Clients show the counts as bytes, and git counts objects.
+                // Omit the counts: clients show them as bytes, but git counts objects.
                 context.progress(ProgressStatus(name, isDone: current == total))
             }
         }

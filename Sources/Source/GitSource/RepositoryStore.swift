@@ -3,21 +3,21 @@ internal import Foundation
 internal import OCI
 internal import Interfaces
 
-/// Bare repositories of this node, one a remote, so that only what is new is fetched.
+/// The node's cache of bare repositories, one per remote, so that fetches are incremental.
 ///
-/// One build at a time fetches into a repository; any number reads meanwhile. Losing any costs only a fetch.
+/// One build at a time fetches into a repository, while any number may read it. Losing a repository costs only a fetch.
 package actor RepositoryStore {
-    /// What the names of repositories begin with, by which `prune` knows them.
+    /// The prefix of repository names, by which `prune` recognises them.
     package static let namePrefix = "git-"
-    /// Longest wait for what another build fetches of the same remote: as long as a server that hangs is waited for.
+    /// The timeout for waiting on another build's fetch of the same remote; it equals git's idle timeout.
     ///
-    /// Who has waited so long fetches into a repository of its own.
+    /// After the timeout, the build fetches into a temporary repository.
     static let patience = Duration.seconds(300)
 
-    /// One object of a remote, and how it is brought here.
+    /// A required object of a remote, and the function that fetches it.
     struct FetchRequest: Sendable {
         var remote: GitRemote
-        /// What sets repositories of the same remote apart.
+        /// A key that separates repositories of the same remote.
         var kind: String
         /// Whether a repository has the object.
         var isPresent: @Sendable (_ repository: String) -> Bool
@@ -34,11 +34,11 @@ package actor RepositoryStore {
         var answer: CheckedContinuation<LockResult, Never>
     }
 
-    /// What goes on in a repository.
+    /// The current users of a repository.
     private struct Use {
         var count = 0
         var isFetching = false
-        /// Those who want to fetch next.
+        /// The builds that wait to fetch, in order.
         var waiters: [Waiter] = []
     }
 
@@ -47,7 +47,7 @@ package actor RepositoryStore {
     private var uses: [String: Use] = [:]
     private var lastNumber: UInt64 = 0
 
-    /// Removes what a crash left half done.
+    /// Opens the store and removes the scratch directories of an earlier process.
     init(root: String, patience: Duration = patience) throws {
         self.root = root
         self.patience = patience
@@ -57,7 +57,7 @@ package actor RepositoryStore {
         }
     }
 
-    /// Runs `body` with a directory of its own, which is gone afterwards.
+    /// Runs `body` with a temporary directory.
     nonisolated func withScratch<Value: Sendable>(
         _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
@@ -67,7 +67,7 @@ package actor RepositoryStore {
         return try await body(directory)
     }
 
-    /// Runs `body` with a repository that has what is needed; `scratch` is a directory of the caller's.
+    /// Runs `body` with a repository that has the object; `scratch` is the caller's temporary directory.
     nonisolated func withRepository<Value: Sendable>(
         for need: FetchRequest, scratch: String, _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
@@ -83,7 +83,7 @@ package actor RepositoryStore {
         }
     }
 
-    /// The path of a repository that has what is needed, after it was fetched by this build or by another one.
+    /// Returns the path of a repository that has the object, once this or another build has fetched it.
     private nonisolated func repository(_ name: String, for need: FetchRequest, scratch: String) async throws -> String {
         let path = "\(root)/repositories/\(name)"
         guard !need.isPresent(path) else { return path }
@@ -109,7 +109,7 @@ package actor RepositoryStore {
 
     private func begin(_ name: String) { uses[name, default: Use()].count += 1 }
 
-    /// `text` describes the repository if its use succeeded.
+    /// Ends a use; `text` describes the repository if the use succeeded.
     private func end(_ name: String, text: String?) {
         let directory = KeptDirectory(path: "\(root)/repositories/\(name)")
         if let text { directory.noteUse(text, at: UnixTime.now() / 1_000_000_000) }
@@ -117,9 +117,9 @@ package actor RepositoryStore {
         if uses[name]?.count == 0 { uses[name] = nil }
     }
 
-    // MARK: Fetching in turn
+    // MARK: The fetch lock
 
-    /// Waits until nobody else fetches.
+    /// Waits until no other build is fetching.
     private func lock(_ name: String) async -> LockResult {
         guard uses[name]?.isFetching == true else {
             uses[name]?.isFetching = true
@@ -127,7 +127,7 @@ package actor RepositoryStore {
         }
         lastNumber += 1
         let number = lastNumber
-        // Cancelled with the end of this scope.
+        // The timer is cancelled at the end of this scope.
         async let _: Void = expire(number, name)
         return await withTaskCancellationHandler {
             await withCheckedContinuation { answer in
@@ -144,13 +144,13 @@ package actor RepositoryStore {
         removeWaiter(number, name, .timedOut)
     }
 
-    /// Takes a waiter out of line; one that has its turn by now keeps it.
+    /// Removes a waiter, unless it has acquired the lock meanwhile.
     private func removeWaiter(_ number: UInt64, _ name: String, _ answer: LockResult) {
         guard let index = uses[name]?.waiters.firstIndex(where: { $0.number == number }) else { return }
         uses[name]?.waiters.remove(at: index).answer.resume(returning: answer)
     }
 
-    /// Lets the next in line fetch.
+    /// Passes the lock to the next waiter.
     private func unlock(_ name: String) {
         guard uses[name]?.waiters.isEmpty == false else {
             uses[name]?.isFetching = false
@@ -159,16 +159,16 @@ package actor RepositoryStore {
         uses[name]?.waiters.removeFirst().answer.resume(returning: .granted)
     }
 
-    // MARK: The disk account
+    // MARK: Disk usage
 
-    /// The repositories with their directories, for the disk account.
+    /// Lists the repositories and their directories for garbage collection.
     package func usage() -> [(name: String, directory: KeptDirectory, isInUse: Bool)] {
         (DirectoryListing.names(root + "/repositories") ?? []).map { name in
             (name, KeptDirectory(path: "\(root)/repositories/\(name)"), uses[name] != nil)
         }
     }
 
-    /// Removes a repository unless it is in use; returns whether it is gone.
+    /// Removes a repository unless it is in use; returns whether it was removed.
     package func remove(_ name: String) -> Bool {
         guard name.hasPrefix(Self.namePrefix), !name.contains("/"), uses[name] == nil else { return false }
         return FileTree.remove("\(root)/repositories/\(name)") == nil

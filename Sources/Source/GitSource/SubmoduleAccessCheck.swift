@@ -3,31 +3,32 @@ internal import Interfaces
 internal import Synchronization
 internal import Tasks
 
-/// Finds out whether a login may read all submodules of a commit, and theirs, before the build shares files with others.
+/// Checks whether a client may read all submodules of a commit, recursively, before it shares a checkout with others.
 ///
-/// It asks each repository, and fetches no files.
+/// The check queries each repository and fetches no file content other than `.gitmodules`.
 struct SubmoduleAccessCheck: Sendable {
     enum Outcome: Sendable, Hashable {
         /// The commit has no submodules.
         case none
         case readable
-        /// One may not be read, or there was no way to find out without a whole fetch.
+        /// A submodule is not readable, or the check would need a full fetch.
         case unknown
     }
 
-    /// Longest time that it may take.
     static let timeout = Duration.seconds(120)
-    /// Most submodules that are asked for, those of submodules included, and how many at once.
+    /// The maximum number of submodules to check, including nested ones.
     static let submodulesMax = 200
     static let concurrencyMax = 8
 
-    /// A git with the client's login.
+    /// A git with the client's credentials.
     let program: GitCLI
-    /// A directory for what is only needed meanwhile.
+    /// A directory for temporary files.
     let scratch: String
     let cache: SubmoduleCache
 
-    /// - Throws: `CancellationError`; a repository that cannot be read is a finding.
+    /// Runs the check.
+    ///
+    /// An unreadable repository yields `.unknown`; only cancellation throws.
     func run(on start: CommitLocation) async throws -> Outcome {
         do {
             return try await withTimeLimit(Self.timeout) { try await follow(start) } ?? .unknown
@@ -58,9 +59,10 @@ struct SubmoduleAccessCheck: Sendable {
         }
     }
 
-    /// Nil when only a fetch of the files could tell.
+    /// Lists a commit's submodules; returns nil if that needs a full fetch.
     ///
-    /// - Throws: `GitError` if the login may not read the repository, unless `isReadable` says that it may.
+    /// - Throws: `GitError` if the client may not read the repository, unless `isReadable` is set and the list is
+    ///   cached.
     private func submodules(of place: CommitLocation, isReadable: Bool) async throws -> [CommitLocation]? {
         let known = cache[place]
         if isReadable, let known { return known }
@@ -76,11 +78,11 @@ struct SubmoduleAccessCheck: Sendable {
         }
     }
 
-    /// Whether the repository lets the login in, and then, whether it gives commits without their files.
+    /// Verifies that the client may read the repository, and returns whether the server supports partial clones.
     private func supportsPartialClone(_ program: GitCLI, _ place: CommitLocation) async throws -> Bool {
         let state = Mutex((parser: GitOutputParser(), supportsPartialClone: false))
         var program = program
-        // What a server can do is said nowhere else.
+        // Only the packet trace shows the server's capabilities.
         program.environment.append("GIT_TRACE_PACKET=1")
         program.onOutput = { piece in
             state.withLock { state in
@@ -95,7 +97,7 @@ struct SubmoduleAccessCheck: Sendable {
         return state.withLock { $0.supportsPartialClone }
     }
 
-    /// Reads the list of a commit that `repository` has; files that are missing there are fetched.
+    /// Reads the submodules of a commit in `repository`; missing blobs are fetched on demand.
     static func submodules(
         of place: CommitLocation, in repository: String, _ program: GitCLI
     ) async throws -> [CommitLocation] {
@@ -124,7 +126,7 @@ struct SubmoduleAccessCheck: Sendable {
     }
 }
 
-/// The submodules of commits, which never change.
+/// A cache of the submodules of commits, which are immutable.
 final class SubmoduleCache: Sendable {
     private static let commitsMax = 10_000
 
@@ -137,7 +139,7 @@ final class SubmoduleCache: Sendable {
 
     subscript(place: CommitLocation) -> [CommitLocation]? { state.withLock { $0.known[place] } }
 
-    /// Runs `body` unless somebody else does so for the same commit, whose answer then counts.
+    /// Returns the cached list or loads it with `body`; concurrent calls for one commit share the load.
     func load(
         _ place: CommitLocation, _ body: @Sendable () async throws -> [CommitLocation]
     ) async throws -> [CommitLocation] {

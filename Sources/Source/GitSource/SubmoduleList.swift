@@ -1,20 +1,20 @@
-/// A commit, and where it can be read.
+/// A commit and its repository.
 struct CommitLocation: Sendable, Hashable {
     var remote: GitRemote
-    /// The commit, or a tag of it.
+    /// The id of the commit or of a tag that points to it.
     var object: String
 }
 
-/// What a commit says of its submodules: where their repositories are, and which of their commits belong to it.
+/// The parsed `.gitmodules` file of a commit.
 struct SubmoduleList: Sendable {
-    /// Paths and addresses, as the commit's `.gitmodules` has them.
+    /// The path and URL of each submodule.
     private(set) var addresses: [(path: String, url: String)] = []
 
-    /// Characters that are themselves in every encoding that has the brackets, and that no attribute replaces.
+    /// Characters that no `working-tree-encoding` or `ident` attribute can change.
     private static let plain = Set("[]\"=/.:_-@ \t\r\n".utf8)
 
-    /// Whether a `.gitmodules` says the same in the commit and in a work tree, whose attributes may ask for another
-    /// encoding or for words in place of `$Id$`.
+    /// Whether `.gitmodules` is the same in the commit and in a work tree, where attributes may re-encode it or expand
+    /// `$Id$`.
     static func isPlain(_ file: String) -> Bool {
         file.utf8.allSatisfy { byte in
             switch byte {
@@ -26,12 +26,12 @@ struct SubmoduleList: Sendable {
         }
     }
 
-    /// Reads what `git config -z --list` prints of the file: name, line break, value, zero byte.
+    /// Parses the output of `git config -z --list`: name, newline, value, zero byte.
     init(config: String) {
         var (paths, urls): ([Substring: String], [Substring: String]) = ([:], [:])
         for entry in config.split(separator: "\0") {
             let parts = entry.split(separator: "\n", maxSplits: 1, omittingEmptySubsequences: false)
-            // A submodule's name may have dots of its own.
+            // A submodule's name may contain dots.
             guard parts.count == 2, parts[0].hasPrefix("submodule."), let dot = parts[0].lastIndex(of: ".") else {
                 continue
             }
@@ -44,9 +44,9 @@ struct SubmoduleList: Sendable {
         addresses = paths.compactMap { name, path in urls[name].map { (path, $0) } }.sorted { $0 < $1 }
     }
 
-    /// The submodules that the commit really has, of what `git ls-tree -r -z` prints of it.
+    /// Returns the submodules that exist in the commit, given the output of `git ls-tree -r -z`.
     ///
-    /// - Throws: `GitError` for an address that no repository may have, and for a submodule that the list does not name.
+    /// - Throws: `GitError` for a forbidden URL, or a submodule that `.gitmodules` does not list.
     func places(tree: String, remote: GitRemote) throws(GitError) -> [CommitLocation] {
         var commits: [Substring: Substring] = [:]
         for entry in tree.split(separator: "\0") {
@@ -69,7 +69,7 @@ struct SubmoduleList: Sendable {
 }
 
 extension GitRemote {
-    /// The address that a submodule has, which may be relative to this one.
+    /// Resolves a submodule's URL, which may be relative to this one.
     func submodule(at text: String) throws(GitError) -> GitRemote {
         var rest = text[...]
         var (base, separator) = (shownURL[...], "/")
@@ -79,7 +79,7 @@ extension GitRemote {
                 rest = rest.dropFirst(2)
             } else if rest.hasPrefix("../") {
                 rest = rest.dropFirst(3)
-                // What follows `user@host:` is a path, too.
+                // The text after `user@host:` is a path too.
                 guard let end = base.lastIndex(where: { $0 == "/" || $0 == ":" }) else {
                     throw .address(text, "it points outside of \(shownURL)")
                 }

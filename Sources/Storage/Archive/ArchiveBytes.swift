@@ -1,13 +1,12 @@
 internal import Synchronization
 
-/// An archive in memory, read once.
+/// An in-memory byte source.
 package final class ArchiveBytes: ByteSource {
     private let rest: Mutex<ArraySlice<UInt8>>
 
-    /// The bytes of `bytes`, from first to last.
     package init(_ bytes: [UInt8]) { rest = Mutex(bytes[...]) }
 
-    /// Copies what is left, as much as fits, and returns how many bytes.
+    /// Copies as many of the remaining bytes as fit, and returns their number.
     package func read(into buffer: UnsafeMutableRawBufferPointer) -> Int {
         rest.withLock { rest in
             let count = min(rest.count, buffer.count)

@@ -2,9 +2,9 @@ internal import CZlib
 internal import CZstd
 internal import OCI
 
-/// Decompresses gzip and zstd, told apart by their first bytes; anything else passes as it is.
+/// Decompresses gzip and zstd, detected by their magic bytes; other data passes through unchanged.
 ///
-/// Not thread-safe. Members and frames that follow each other are one stream, as their formats say.
+/// Concatenated members and frames form one stream, as both formats specify. The class is not thread-safe.
 final class ArchiveDecompressor {
     private enum Codec {
         case plain
@@ -12,7 +12,7 @@ final class ArchiveDecompressor {
         case zstd(OpaquePointer)
     }
 
-    /// Larger windows would let a blob of a few bytes take gigabytes of memory (zstd's own default limit).
+    /// The default limit of zstd; larger windows would let a tiny blob allocate gigabytes.
     private static let windowLogMax: Int32 = 27
     private static let inputBytes = 256 << 10
 
@@ -24,7 +24,7 @@ final class ArchiveDecompressor {
     /// Whether the compressed stream may end here: no member or frame is open.
     private var isAtBoundary = true
 
-    /// Bytes of `source`; `isPlain` leaves them as they are, whatever they look like.
+    /// Reads from `source`; `isPlain` disables decompression.
     init(_ source: any ByteSource, isPlain: Bool = false) {
         self.source = source
         codec = isPlain ? .plain : nil
@@ -41,7 +41,7 @@ final class ArchiveDecompressor {
         }
     }
 
-    /// Fills the start of `output`; 0 only at the end.
+    /// Reads into `output` and returns the byte count, which is 0 only at the end.
     func read(into output: UnsafeMutableRawBufferPointer) throws -> Int {
         if codec == nil { try detect() }
         while true {
@@ -81,7 +81,7 @@ final class ArchiveDecompressor {
         case .gzip:
             let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
             stream.initialize(to: z_stream())
-            // 15 bits of window and 16 for the gzip wrapper, as zlib.h has it.
+            // 15 window bits, plus 16 for the gzip wrapper (zlib.h).
             let code = inflateInit2_(stream, 15 + 16, ZLIB_VERSION, Int32(MemoryLayout<z_stream>.size))
             guard code == Z_OK else {
                 stream.deallocate()
@@ -102,7 +102,7 @@ final class ArchiveDecompressor {
         _ stream: UnsafeMutablePointer<z_stream>, _ output: UnsafeMutableRawBufferPointer
     ) throws -> Int {
         if isAtBoundary {
-            // Another member, or padding, which gzip ignores too.
+            // Another member follows, or padding, which gzip also ignores.
             guard input[available.lowerBound] == 0x1F else {
                 available = available.upperBound..<available.upperBound
                 return 0

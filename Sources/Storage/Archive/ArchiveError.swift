@@ -1,6 +1,6 @@
 package import OCI
 
-/// Why an archive is refused.
+/// An error in an archive.
 package enum ArchiveError: Error, Hashable, CustomStringConvertible {
     case truncated(atByte: Int64)
     case malformedHeader(atByte: Int64, String)
@@ -9,10 +9,10 @@ package enum ArchiveError: Error, Hashable, CustomStringConvertible {
     case tooLarge(maximum: Int64)
     case wrongDiffID(expected: Digest, actual: Digest)
 
-    /// The message for layers, which have no name that people know.
+    /// The message for layer archives, which have no user-visible name.
     package var description: String { text(for: "the layer archive") }
 
-    /// The whole message, which begins with the archive's name.
+    /// Returns the message, starting with the archive's name.
     package func text(for archive: String) -> String {
         switch self {
         case .truncated(let offset): "\(archive) is truncated at byte \(offset)"

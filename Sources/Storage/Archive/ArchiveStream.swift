@@ -1,18 +1,19 @@
 package import Files
 package import OCI
 
-/// The decompressed bytes of an archive, counted and bounded.
+/// The decompressed bytes of an archive, with a size limit.
 package final class ArchiveStream {
-    /// More than any image layer has; a bomb ends here, and its zeros take no disk before.
+    /// A limit above any real layer's size that stops decompression bombs; their zeros become holes and use no disk
+    /// space.
     package static let bytesMax: Int64 = 256 << 30
 
-    /// How the bytes of a source are taken.
+    /// The decoding of the source.
     package enum Form {
-        /// Compressed or not, seen from the first bytes.
+        /// Decompress if the magic bytes indicate compression.
         case detected
-        /// The same, and `digest` will be asked for: hashing costs time for each byte.
+        /// Like `detected`, and also hash the bytes for `digest`, which costs CPU time.
         case hashed
-        /// As the source has it, even where that looks compressed.
+        /// Never decompress.
         case plain
     }
 
@@ -21,11 +22,11 @@ package final class ArchiveStream {
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 512 << 10, alignment: 4_096)
     private var available: Range<Int> = 0..<0
     private var hasher: DigestHasher?
-    /// Bytes taken so far.
+    /// The number of bytes consumed.
     package private(set) var position: Int64 = 0
     private var produced: Int64 = 0
 
-    /// A stream that fails with `ArchiveError.tooLarge` behind `maximum` decompressed bytes.
+    /// Creates a stream that throws `ArchiveError.tooLarge` after `maximum` decompressed bytes.
     package init(_ source: any ByteSource, _ form: Form = .detected, maximum: Int64 = ArchiveStream.bytesMax) {
         decompressor = ArchiveDecompressor(source, isPlain: form == .plain)
         hasher = form == .hashed ? DigestHasher() : nil
@@ -34,12 +35,14 @@ package final class ArchiveStream {
 
     deinit { buffer.deallocate() }
 
-    /// The first bytes, `count` or as many as there are, which stay in the stream; nothing may have been taken before.
+    /// Peeks at up to `count` bytes.
+    ///
+    /// It must be called before any bytes are consumed.
     package func start(_ count: Int) throws -> [UInt8] {
         precondition(
             position == 0 && count <= buffer.count,
             "the first \(count) bytes are asked for at byte \(position); \(buffer.count) fit")
-        // No more than these are decompressed, so that damage behind them does not matter yet.
+        // Decompress only these bytes, so that corruption after them causes no error yet.
         while available.count < count {
             let filled = try fill(available.count..<count)
             guard filled > 0 else { break }
@@ -48,7 +51,7 @@ package final class ArchiveStream {
         return Array(buffer[available].prefix(count))
     }
 
-    /// Gives the next bytes, `count` at most and one at least, to `body`; false at the end.
+    /// Passes between 1 and `count` bytes to `body`; returns false at the end.
     func take(atMost count: Int64, _ body: (UnsafeRawBufferPointer) throws -> Void) throws -> Bool {
         if available.isEmpty {
             available = 0..<(try fill(0..<buffer.count))
@@ -62,7 +65,7 @@ package final class ArchiveStream {
         return true
     }
 
-    /// Decompresses into a part of the buffer; returns how many bytes, 0 at the end.
+    /// Decompresses into a range of the buffer; returns the byte count, which is 0 at the end.
     private func fill(_ range: Range<Int>) throws -> Int {
         let part = UnsafeMutableRawBufferPointer(rebasing: buffer[range])
         let filled = try decompressor.read(into: part)
@@ -72,7 +75,7 @@ package final class ArchiveStream {
         return filled
     }
 
-    /// Exactly `count` bytes in pieces.
+    /// Passes exactly `count` bytes to `body`, in pieces.
     func read(_ count: Int64, _ body: (UnsafeRawBufferPointer) throws -> Void) throws {
         var rest = count
         while rest > 0 {
@@ -84,7 +87,7 @@ package final class ArchiveStream {
         }
     }
 
-    /// Exactly `count` bytes; the caller has bounded it.
+    /// Reads exactly `count` bytes; the caller must bound `count`.
     func bytes(_ count: Int) throws -> [UInt8] {
         var bytes: [UInt8] = []
         bytes.reserveCapacity(count)
@@ -92,12 +95,12 @@ package final class ArchiveStream {
         return bytes
     }
 
-    /// Reads on to the end: damage of compressed bytes behind the last member is an error too.
+    /// Reads to the end, which detects corrupt compressed data after the last entry.
     package func finish() throws {
         while try take(atMost: .max, { _ in }) {}
     }
 
-    /// Reads on to the end and gives the digest of all bytes of a `hashed` stream.
+    /// Reads to the end and returns the digest of a `hashed` stream.
     package func digest() throws -> Digest {
         try finish()
         guard let hasher else { preconditionFailure("a stream of \(position) bytes that was not hashed") }
@@ -105,9 +108,11 @@ package final class ArchiveStream {
     }
 }
 
-/// Bytes that are read once, from first to last.
+/// A sequential source of bytes.
 package protocol ByteSource: Sendable {
-    /// Fills the start of `buffer`; returns how many bytes, 0 only at the end. May block.
+    /// Reads into `buffer` and returns the byte count, which is 0 only at the end.
+    ///
+    /// It may block.
     func read(into buffer: UnsafeMutableRawBufferPointer) throws -> Int
 }
 

@@ -1,14 +1,14 @@
 internal import Transfer
 
-// Sparse files, in the four forms that GNU tar has for them: its own, and PAX 0.0, 0.1 and 1.0.
+// GNU tar's four sparse file formats: the old GNU format, and PAX 0.0, 0.1 and 1.0.
 extension TarReader {
     private static let extentsMax = 1_000_000
-    /// Of a number in a list of extents: those of the largest in 64 bits.
+    /// The maximum digits of a number in an extent list, as in `Int64.max`.
     private static let digitsMax = 19
 
-    /// Keeps a PAX record; the last one of a key counts.
+    /// Stores a PAX record; the last record of a key wins.
     ///
-    /// Version 0.0 of sparse files repeats two keys for each extent: they are kept as the list that 0.1 has.
+    /// Sparse format 0.0 repeats two keys for each extent; these are converted to the list of format 0.1.
     static func keep(_ key: [UInt8], _ value: [UInt8], in pax: inout [[UInt8]: [UInt8]]) {
         guard key == Array("GNU.sparse.offset".utf8) || key == Array("GNU.sparse.numbytes".utf8) else {
             pax[key] = value
@@ -17,7 +17,7 @@ extension TarReader {
         pax[Array("GNU.sparse.map".utf8), default: []] += value + [UInt8(ascii: ",")]
     }
 
-    /// Sparse files of GNU tar's own format: extents in the header and in blocks that follow it.
+    /// Reads the old GNU sparse format, with extents in the header and in the blocks after it.
     mutating func readOldSparse(_ header: [UInt8], _ entry: inout TarEntry, at start: Int64) throws {
         entry.size = try Self.number(header[483..<495], at: start)
         var numbers: [Int64] = []
@@ -42,7 +42,7 @@ extension TarReader {
         entry.extents = try Self.extents(numbers, at: start)
     }
 
-    /// PAX sparse files, version 1.0: the extents, in decimal lines, fill the first blocks of the member.
+    /// Reads PAX sparse format 1.0, whose first content blocks list the extents as decimal lines.
     mutating func readSparseMap(_ entry: inout TarEntry, at start: Int64) throws {
         var numbers: [Int64] = []
         var digits: [UInt8] = []

@@ -1,27 +1,27 @@
 internal import Transfer
 
-/// Reads members of a tar archive: ustar, PAX, GNU long names, GNU and PAX sparse files.
+/// Reads the entries of a tar archive: ustar, PAX, GNU long names, and GNU and PAX sparse files.
 package struct TarReader {
     /// Headers have this size, and content is padded to a multiple of it.
     package static let blockBytes = 512
-    /// Extended headers of one member together: room for the largest attributes that Linux has, several times.
+    /// The maximum total size of an entry's extended headers: several times Linux's largest attributes.
     static let metadataBytesMax: Int64 = 4 << 20
 
     let stream: ArchiveStream
-    /// Stored bytes and padding of the current member that have not been read.
+    /// The unread content bytes of the current entry.
     var unread: Int64 = 0
     private var padding: Int64 = 0
 
-    /// Reads from where `stream` stands, which nobody else reads meanwhile.
+    /// Reads from the current position of `stream`, which must have no other reader.
     package init(_ stream: ArchiveStream) { self.stream = stream }
 
-    /// Whether a file that begins with `block` is an archive: the block is a header with a name and the right checksum.
+    /// Whether `block` is a tar header with a name and a valid checksum.
     package static func isHeader(_ block: [UInt8]) -> Bool {
         guard block.count == blockBytes, block[0] != 0 else { return false }
         return (try? number(block[148..<156], at: 0)) == checksum(of: block)
     }
 
-    /// The next member; nil at the end of the archive.
+    /// Returns the next entry, or nil at the end of the archive.
     package mutating func next() throws -> TarEntry? {
         try skip()
         var pax: [[UInt8]: [UInt8]] = [:]
@@ -44,7 +44,7 @@ package struct TarReader {
                 if let longName { entry.name = longName }
                 if let longLink { entry.linkName = longLink }
                 try apply(pax, to: &entry, at: start)
-                // "Directory" is also a trailing slash, from before there were types.
+                // Archives from before type flags mark directories with a trailing slash.
                 if entry.kind == .file, entry.name.last == UInt8(ascii: "/") { entry.kind = .directory }
                 if entry.kind != .file { entry.size = 0 }
                 unread = entry.kind == .file ? entry.storedSize : 0
@@ -59,7 +59,7 @@ package struct TarReader {
         }
     }
 
-    /// Gives the content of the file that `next` returned, piece by piece with the offset in the file.
+    /// Passes the content of the current file to `body` in pieces, each with its offset in the file.
     package mutating func content(
         of entry: TarEntry, _ body: (UnsafeRawBufferPointer, _ offset: Int64) throws -> Void
     ) throws {
@@ -76,7 +76,7 @@ package struct TarReader {
 
     private mutating func skip() throws {
         try stream.read(unread) { _ in }
-        // Layers may end with the last file's content: Go's reader takes them, and umoci wrote such until 2024.
+        // A layer may end without its final padding: Go's reader accepts that, and umoci wrote such layers until 2024.
         while padding > 0 {
             var taken: Int64 = 0
             guard try stream.take(atMost: padding, { taken = Int64($0.count) }) else { break }
@@ -86,13 +86,13 @@ package struct TarReader {
         padding = 0
     }
 
-    /// A header block with a right checksum; nil at the end mark or the end of the stream.
+    /// Reads a header block and verifies its checksum; returns nil at the end marker or the end of the stream.
     private func nextHeader() throws -> [UInt8]? {
         var block: [UInt8] = []
         while block.count < Self.blockBytes {
             let isMore = try stream.take(atMost: Int64(Self.blockBytes - block.count)) { block.append(contentsOf: $0) }
             guard isMore else {
-                // Without end mark: every reader takes it.
+                // All common readers accept an archive without an end marker.
                 if block.isEmpty { return nil }
                 throw ArchiveError.truncated(atByte: stream.position)
             }
@@ -108,7 +108,7 @@ package struct TarReader {
 
     private func entry(_ header: [UInt8], _ type: UInt8, size: Int64, at start: Int64) throws -> TarEntry {
         var name = Self.text(header[0..<100])
-        // Whatever version follows, as Go has it; GNU tar has a blank instead of the 0, and times behind it.
+        // Any version is accepted, as in Go. GNU tar has a space instead of the 0, and timestamps in the prefix field.
         let isPOSIX = header[257..<263].elementsEqual(Array("ustar".utf8) + [0])
         let prefix = isPOSIX ? Self.text(header[345..<500]) : []
         if !prefix.isEmpty { name = prefix + [UInt8(ascii: "/")] + name }
@@ -141,7 +141,7 @@ package struct TarReader {
         return entry
     }
 
-    /// The data of an extended header, taken from the `room` that its member has left for them.
+    /// Reads the data of an extended header, and subtracts its size from the entry's remaining `room`.
     private func extended(_ size: Int64, at start: Int64, _ room: inout Int64) throws -> [UInt8] {
         guard (0...room).contains(size) else {
             throw ArchiveError.malformedHeader(
@@ -154,7 +154,7 @@ package struct TarReader {
         return bytes
     }
 
-    /// PAX records: "length key=value\n", the length counting itself.
+    /// Parses PAX records: "length key=value\n", where the length includes itself.
     private func records(_ size: Int64, at start: Int64, _ room: inout Int64) throws -> [([UInt8], [UInt8])] {
         let bytes = try extended(size, at: start, &room)
         var records: [([UInt8], [UInt8])] = []
@@ -217,20 +217,20 @@ package struct TarReader {
     }
 }
 
-// What stands in the fields of headers and in PAX records.
+// Parsers for header fields and PAX records.
 extension TarReader {
     static func padding(_ size: Int64) -> Int64 {
         (Int64(blockBytes) - size % Int64(blockBytes)) % Int64(blockBytes)
     }
 
-    /// The sum of a header's bytes; its own field counts as blanks.
+    /// Sums a header's bytes, counting the checksum field as spaces.
     package static func checksum(of block: [UInt8]) -> Int64 {
         block.indices.reduce(0) { $0 + ((148..<156).contains($1) ? 32 : Int64(block[$1])) }
     }
 
     static func text(_ field: ArraySlice<UInt8>) -> [UInt8] { Array(field.prefix { $0 != 0 }) }
 
-    /// An octal number, or GNU's base 256 with the top bit of the first byte set.
+    /// Parses an octal number, or GNU's base 256 if the top bit of the first byte is set.
     static func number(_ field: ArraySlice<UInt8>, at start: Int64) throws -> Int64 {
         guard let first = field.first else { return 0 }
         if first & 0x80 != 0 {
@@ -255,7 +255,9 @@ extension TarReader {
         return value
     }
 
-    /// Some archivers write -1 for "no owner", which is root here, and other negative numbers for ids from 2^31 on.
+    /// Converts an owner id.
+    ///
+    /// Some archivers write -1 for "no owner", which becomes root, and negative numbers for ids from 2^31.
     static func id(_ number: Int64, at start: Int64) throws -> UInt32 {
         if number == -1 { return 0 }
         if let negative = Int32(exactly: number), negative < 0 { return UInt32(bitPattern: negative) }
@@ -265,7 +267,7 @@ extension TarReader {
         return id
     }
 
-    /// "seconds.fraction", possibly negative; digits beyond nanoseconds are cut off.
+    /// Parses "seconds.fraction", which may be negative; digits beyond nanoseconds are truncated.
     static func time(_ text: String) -> FileTime? {
         let parts = text.split(separator: ".", maxSplits: 1, omittingEmptySubsequences: false)
         guard let whole = parts.first, let seconds = Int64(whole), seconds.magnitude < 1 << 55 else { return nil }
@@ -278,7 +280,7 @@ extension TarReader {
         return FileTime(seconds: seconds - 1, nanoseconds: 1_000_000_000 - nanoseconds)
     }
 
-    /// `=` and `%` in attribute names, as GNU tar writes them.
+    /// Decodes GNU tar's escapes for `=` and `%` in attribute names.
     static func unescaped(_ name: ArraySlice<UInt8>) -> [UInt8] {
         var result: [UInt8] = []
         var rest = name

@@ -1,24 +1,24 @@
 internal import Transfer
 
-/// Makes the one tar form of all our archives: ustar headers, and PAX records for what they cannot say, nothing else.
+/// Writes canonical tar headers: ustar, plus PAX records only for values that ustar cannot represent.
 ///
-/// Diff ids of layers are digests of these bytes: no release may write others.
+/// The diff ids of layers are digests of these bytes, so the output must never change between releases.
 package enum TarWriter {
     private static let blockBytes = 512
     private static let nameBytes = 100
 
-    /// Two blocks of zeros, with which an archive ends.
+    /// The end marker: two blocks of zeros.
     package static let endMark = [UInt8](repeating: 0, count: 2 * blockBytes)
 
-    /// The header of a member, with a PAX header before it where needed.
+    /// Returns an entry's header, preceded by a PAX header if necessary.
     ///
-    /// Names stand as they are given: directories have a `/` at their end. With `marksUTF8` a PAX record repeats each name
-    /// beyond ASCII: it says that the name is UTF-8, which readers on Windows do not know otherwise. Layers go without.
+    /// Names are written as given, so directories need a trailing `/`. With `marksUTF8`, a PAX record repeats each
+    /// non-ASCII name, which tells readers on Windows that it is UTF-8. Layers do not use this.
     package static func header(_ entry: TarEntry, marksUTF8: Bool = false) -> [UInt8] {
         header(entry, type: entry.kind.rawValue, marksUTF8: marksUTF8)
     }
 
-    /// The same for any type flag, also one that is no `TarEntry.Kind`.
+    /// Returns a header with any type flag, including those without a `TarEntry.Kind`.
     package static func header(_ entry: TarEntry, type: UInt8, marksUTF8: Bool = false) -> [UInt8] {
         var records: [(key: [UInt8], value: [UInt8])] = []
         func record(_ key: String, _ value: some Collection<UInt8>) { records.append((Array(key.utf8), Array(value))) }
@@ -50,7 +50,7 @@ package enum TarWriter {
         return bytes + block(entry, type: type)
     }
 
-    /// Zeros that fill the last block of `size` bytes.
+    /// Returns the zeros that pad `size` bytes to a whole block.
     package static func padding(_ size: Int64) -> [UInt8] {
         [UInt8](repeating: 0, count: Int((Int64(blockBytes) - size % Int64(blockBytes)) % Int64(blockBytes)))
     }
@@ -62,7 +62,7 @@ package enum TarWriter {
         }
         func octal(_ number: UInt64, at offset: Int, digits: Int) {
             let text = String(number, radix: 8)
-            // What does not fit stands in a PAX record, which goes before.
+            // A value that does not fit is in a PAX record, which takes precedence.
             guard text.utf8.count <= digits else { return put(Array(repeating: 0x30, count: digits), at: offset) }
             put(Array(repeating: 0x30, count: digits - text.utf8.count) + Array(text.utf8), at: offset)
         }
@@ -84,7 +84,7 @@ package enum TarWriter {
         return block
     }
 
-    /// "length key=value\n", the length counting its own digits.
+    /// Formats "length key=value\n", where the length includes its own digits.
     package static func record(_ key: [UInt8], _ value: [UInt8]) -> [UInt8] {
         let rest = key.count + value.count + 3
         var length = rest
@@ -92,13 +92,13 @@ package enum TarWriter {
         return Array("\(length) ".utf8) + key + [UInt8(ascii: "=")] + value + [UInt8(ascii: "\n")]
     }
 
-    /// Seconds with as many digits of a fraction as there are.
+    /// Formats seconds, with a fraction that has no trailing zeros.
     static func text(_ time: FileTime) -> String {
         var (seconds, nanoseconds) = (time.seconds, time.nanoseconds)
         guard nanoseconds > 0 else { return String(seconds) }
         var sign = ""
         if seconds < 0 {
-            // -2 s and 0.75 s are -1.25 s.
+            // -2 s plus 0.75 s is -1.25 s.
             sign = "-"
             seconds = -(seconds + 1)
             nanoseconds = 1_000_000_000 - nanoseconds
@@ -109,7 +109,7 @@ package enum TarWriter {
         return "\(sign)\(seconds).\(digits)"
     }
 
-    /// `=` ends a PAX key, so GNU tar writes it as %3D and % as %25.
+    /// Escapes an attribute name like GNU tar: `=`, which ends a PAX key, as %3D, and `%` as %25.
     private static func escaped(_ name: [UInt8]) -> [UInt8] {
         name.flatMap { byte -> [UInt8] in
             switch byte {

@@ -1,11 +1,11 @@
 package import OCI
 internal import Synchronization
 
-/// Which blobs the work that goes on has touched: it may come back to them.
+/// Tracks the blobs that were accessed while a lease was open; they are protected from garbage collection.
 struct BlobLeases {
     private var begun: UInt64 = 0
     private var open: Set<UInt64> = []
-    /// How much work had begun when somebody touched the blob last.
+    /// The number of the newest lease at each blob's last access.
     private var touched: [Digest: UInt64] = [:]
 
     mutating func begin() -> UInt64 {
@@ -31,7 +31,9 @@ struct BlobLeases {
     }
 }
 
-/// Work that reads and writes blobs: what it touches stays until it ends, or until nobody refers to it any more.
+/// Protects blobs from garbage collection.
+///
+/// Every blob accessed while the lease is open is kept until the lease ends or is deallocated.
 package final class BlobLease: Sendable {
     private let store: ContentStore
     private let number: UInt64
@@ -43,20 +45,20 @@ package final class BlobLease: Sendable {
 
     deinit { end() }
 
-    /// Ends the work; harmless when it has ended.
+    /// Ends the lease; further calls have no effect.
     package func end() { store.withLeases { $0.end(number) } }
 }
 
 extension ContentStore {
-    /// Begins work during which no blob that is touched is collected.
+    /// Opens a lease, during which no accessed blob is evicted.
     package func lease() -> BlobLease { BlobLease(self) }
 
     package func isInUse(_ blob: Digest) -> Bool { withLeases { $0.isInUse(blob) } }
 
-    /// Whether any work goes on that may touch blobs: a build, or a step or an export for another node.
+    /// Whether any lease is open, such as for a build, or for a step or export of another node.
     package var hasLeases: Bool { withLeases { !$0.isEmpty } }
 
-    /// Deletes a blob unless work that goes on has touched it; returns whether it is gone.
+    /// Deletes a blob unless a lease protects it; returns whether it was deleted.
     package func evict(_ blob: Digest) throws(ContentStoreError) -> Bool {
         try withLeases { (leases) throws(ContentStoreError) in
             guard !leases.isInUse(blob) else { return false }

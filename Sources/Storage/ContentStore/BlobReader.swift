@@ -3,7 +3,7 @@ internal import Glibc
 package import OCI
 internal import Synchronization
 
-/// An open blob: random access, and a cursor for reading it through.
+/// An open blob, for random access and sequential reads.
 package final class BlobReader: Sendable {
     private static let pieceBytes = 1 << 20
 
@@ -24,14 +24,14 @@ package final class BlobReader: Sendable {
         self.digest = digest
     }
 
-    /// Reads into `buffer` from `offset`; returns how many bytes, 0 at the end.
+    /// Reads into `buffer` from `offset`; returns the byte count, which is 0 at the end.
     package func read(into buffer: UnsafeMutableRawBufferPointer, at offset: Int64) throws(ContentStoreError) -> Int {
         do throws(SystemError) { return try file.read(into: buffer, at: offset, name: "blob \(digest)") } catch {
             throw ContentStoreError(error)
         }
     }
 
-    /// Up to `count` bytes from `offset`, fewer only at the end.
+    /// Reads `count` bytes from `offset`; fewer only at the end of the blob.
     package func bytes(at offset: Int64, count: Int) throws(ContentStoreError) -> [UInt8] {
         let wanted = Int(max(0, min(Int64(count), size - offset)))
         var failure: ContentStoreError?
@@ -60,7 +60,7 @@ package final class BlobReader: Sendable {
         }
     }
 
-    /// Reads on from where the last `read(into:)` ended.
+    /// Reads from the position at which the last `read(into:)` ended.
     package func read(into buffer: UnsafeMutableRawBufferPointer) throws -> Int {
         try position.withLock { position in
             let count = try read(into: buffer, at: position)

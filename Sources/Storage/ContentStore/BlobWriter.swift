@@ -3,7 +3,7 @@ internal import Glibc
 package import OCI
 internal import Synchronization
 
-/// A blob that is being written to a temporary file and hashed on the way.
+/// Writes a blob to a temporary file and hashes it on the way.
 package final class BlobWriter: Sendable {
     private struct State {
         /// Nil after commit or abort.
@@ -31,12 +31,12 @@ package final class BlobWriter: Sendable {
 
     deinit { abort() }
 
-    /// Bytes so far.
+    /// The number of bytes written.
     package var written: Int64 { state.withLock { $0.written } }
 
     /// Appends bytes.
     ///
-    /// - Throws: `.diskFull`, after which the writer can only be dropped.
+    /// - Throws: `.diskFull`, after which the writer must be discarded.
     package func write(_ bytes: UnsafeRawBufferPointer) throws(ContentStoreError) {
         try state.withLock { state throws(ContentStoreError) in
             guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
@@ -55,7 +55,7 @@ package final class BlobWriter: Sendable {
         try result.get()
     }
 
-    /// Bytes that were written already, from `offset`, at most `count` of them; nil once it was committed or aborted.
+    /// Reads up to `count` of the bytes written so far, from `offset`; returns nil after commit or abort.
     package func bytes(at offset: Int64, count: Int) throws(ContentStoreError) -> [UInt8]? {
         try state.withLock { state throws(ContentStoreError) in
             guard let file = state.file else { return nil }
@@ -71,9 +71,9 @@ package final class BlobWriter: Sendable {
         }
     }
 
-    /// Verifies, makes durable and publishes the blob; an existing copy is kept unless it is damaged.
+    /// Verifies, syncs and publishes the blob; an existing copy is kept unless it is damaged.
     ///
-    /// - Throws: `.wrongContent` when the bytes are not those of `expected`; the bytes are dropped then.
+    /// - Throws: `.digestMismatch` if the digest differs from `expected`; the bytes are then discarded.
     @discardableResult
     package func commit(expected: Digest? = nil) throws(ContentStoreError) -> Digest {
         let digest = state.withLock { $0.hasher.finish() }
@@ -95,7 +95,7 @@ package final class BlobWriter: Sendable {
         return digest
     }
 
-    /// Drops the bytes; harmless after `commit`.
+    /// Discards the bytes; it has no effect after `commit`.
     package func abort() {
         state.withLock { state in
             guard state.file != nil else { return }

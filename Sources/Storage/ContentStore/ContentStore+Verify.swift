@@ -4,14 +4,14 @@ package import OCI
 internal import Synchronization
 internal import Tasks
 
-/// A blob on disk whose bytes are not those that its name stands for.
+/// A stored blob whose content does not match its digest.
 package struct BlobDamage: Sendable, Hashable, CustomStringConvertible {
     package let digest: Digest
     /// The blob's file.
     package let path: String
-    /// Bytes that the file has.
+    /// The size of the file.
     package let size: Int64
-    /// Digest of these bytes.
+    /// The digest of the file's content.
     package let actual: Digest
 
     package var description: String { "blob \(digest): \(path): its \(size) bytes have digest \(actual)" }
@@ -21,11 +21,9 @@ extension BlobReader {
     /// Bytes per read: the buffer stays in the CPU's cache.
     private static let hashedBytes = 256 << 10
 
-    /// Reads and hashes all of the blob again, whatever was read before; nil when it is what its name says.
+    /// Reads and hashes the whole blob, blocking the thread; returns nil if it matches its digest.
     ///
-    /// Blocks until all is read.
-    ///
-    /// - Throws: `.system` when the disk cannot be read.
+    /// - Throws: `.system` if the disk cannot be read.
     package func damage() throws(ContentStoreError) -> BlobDamage? {
         var hasher = DigestHasher()
         let size = try scan {
@@ -56,7 +54,7 @@ extension ContentStore {
         damageObserver.withLock { $0 = observer }
     }
 
-    /// Whether the store has an undamaged copy of the blob; as `verify`, without blocking the caller's thread.
+    /// Like `verify`, but without blocking the caller's thread.
     package func hasIntact(_ digest: Digest) async throws -> Bool {
         guard contains(digest) else { return false }
         return try await BlockingThread.runPooled { try self.verify(digest) }
@@ -104,10 +102,7 @@ extension ContentStore {
         if try delete(reader) { damageObserver.withLock { $0 }?(damage.description) }
     }
 
-    /// Deletes the blob that `reader` has open, unless another file has got its name since; harmless when it is not
-    /// there.
-    ///
-    /// - Returns: whether a file was deleted.
+    /// Deletes the file that `reader` has open, unless it has been replaced or removed; returns whether it was deleted.
     @discardableResult
     package func delete(_ reader: BlobReader) throws(ContentStoreError) -> Bool {
         let path = reader.path

@@ -3,11 +3,10 @@ internal import Glibc
 package import OCI
 internal import Synchronization
 
-/// Blobs on disk by digest.
+/// A content-addressed store of blobs on disk.
 ///
-/// A blob is there whole, verified and durable, or not at all.
-///
-/// Layout: `blobs/sha256/<hex>`, and `ingest/<number>` for what is being written. Thread-safe; one process a root.
+/// A blob is either complete, verified and durable, or absent. Blobs are in `blobs/sha256/<hex>`, and unfinished writes
+/// in `ingest/<number>`. The store is thread-safe; only one process may write to a root.
 package final class ContentStore: Sendable {
     package let root: String
     let disk: DiskCalls
@@ -16,7 +15,7 @@ package final class ContentStore: Sendable {
     private let ingests = Atomic<UInt64>(0)
     private let leases = Mutex(BlobLeases())
 
-    /// Opens the store below `root`, makes its directories and removes what a crash left half-written.
+    /// Opens the store at `root`, creates its directories, and removes unfinished writes.
     package init(root: String, disk: DiskCalls = .system) throws(ContentStoreError) {
         self.root = root
         self.disk = disk
@@ -26,7 +25,7 @@ package final class ContentStore: Sendable {
         for name in try Self.names(in: root + "/ingest") { unlink(root + "/ingest/" + name) }
     }
 
-    /// Opens the store below `root` to read it while another process may use it: nothing is removed or made.
+    /// Opens the store at `root` read-only, while another process may be using it.
     package init(reading root: String) {
         self.root = root
         disk = .system
@@ -35,7 +34,7 @@ package final class ContentStore: Sendable {
     package func path(of digest: Digest) -> String { root + "/blobs/sha256/" + digest.hex }
 
     package func contains(_ digest: Digest) -> Bool {
-        // First, so that what is seen here stays.
+        // Touch first, so that a blob found here is not evicted afterwards.
         withLeases { $0.touch(digest) }
         return access(path(of: digest), F_OK) == 0
     }
@@ -46,7 +45,7 @@ package final class ContentStore: Sendable {
         try leases.withLock { (leases) throws(Failure) in try body(&leases) }
     }
 
-    /// Length in bytes.
+    /// Returns a blob's size in bytes.
     ///
     /// - Throws: `.notFound`.
     package func size(of digest: Digest) throws(ContentStoreError) -> Int64 {
@@ -57,17 +56,17 @@ package final class ContentStore: Sendable {
         return Int64(status.st_size)
     }
 
-    /// Starts a blob.
+    /// Starts writing a blob.
     ///
-    /// Nothing of it is seen before `BlobWriter.commit`; dropping the writer drops the bytes.
+    /// The blob is invisible until `BlobWriter.commit`; releasing the writer discards it.
     package func ingest() throws(ContentStoreError) -> BlobWriter {
         let number = ingests.add(1, ordering: .relaxed).newValue
         return try BlobWriter(store: self, path: root + "/ingest/\(number)")
     }
 
-    /// Stores bytes that are at hand.
+    /// Stores a blob from memory.
     ///
-    /// - Throws: `.wrongContent` when `expected` is given and is not their digest.
+    /// - Throws: `.digestMismatch` if its digest differs from `expected`.
     @discardableResult
     package func put(_ bytes: [UInt8], expected: Digest? = nil) throws(ContentStoreError) -> Digest {
         let writer = try ingest()
@@ -81,10 +80,10 @@ package final class ContentStore: Sendable {
         return try BlobReader(path: path(of: digest), digest: digest)
     }
 
-    /// The whole blob, for manifests and configurations.
+    /// Reads and verifies a whole blob, such as a manifest or config.
     ///
-    /// - Throws: `.tooLarge` when it has more than `maximum` bytes, before anything is allocated; `.notFound` also when
-    ///   the blob is damaged, in which case it is deleted.
+    /// - Throws: `.tooLarge`, before any allocation, if it exceeds `maximum` bytes; `.notFound` also for a damaged
+    ///   blob, which is deleted.
     package func read(_ digest: Digest, maximum: Int64 = 64 << 20) throws(ContentStoreError) -> [UInt8] {
         let reader = try reader(of: digest)
         guard reader.size <= maximum else { throw .tooLarge(digest, size: reader.size, maximum: maximum) }
@@ -97,33 +96,33 @@ package final class ContentStore: Sendable {
         return bytes
     }
 
-    /// Deletes a blob; harmless when it is not there.
+    /// Deletes a blob if it exists.
     package func delete(_ digest: Digest) throws(ContentStoreError) {
         guard unlink(path(of: digest)) == 0 || errno == ENOENT else { throw .last("unlink", path(of: digest)) }
     }
 
-    /// What a blob takes of the disk, and when it was written and read last, in Unix nanoseconds; nil when it is gone.
+    /// Returns a blob's disk usage and its last write and read times in Unix nanoseconds; nil if it does not exist.
     ///
-    /// File systems note only one reading a day, or none: then the time of its writing counts.
+    /// File systems update the read time once a day or never, so it is at least the write time.
     package func facts(of digest: Digest) -> (bytes: Int64, written: Int64, read: Int64)? {
         var status = stat()
         guard stat(path(of: digest), &status) == 0 else { return nil }
         func nanoseconds(_ time: timespec) -> Int64 { Int64(time.tv_sec) * 1_000_000_000 + Int64(time.tv_nsec) }
         let written = nanoseconds(status.st_mtim)
-        // The unit of stat(3type).
+        // st_blocks counts 512-byte units (stat(3type)).
         return (Int64(status.st_blocks) * 512, written, max(written, nanoseconds(status.st_atim)))
     }
 
-    /// All blobs, in digest order.
+    /// Lists all blobs in digest order.
     package func list() throws(ContentStoreError) -> [Digest] {
         try Self.names(in: root + "/blobs/sha256").compactMap { Digest(hex: $0) }.sorted()
     }
 
-    /// Moves a verified, synced file into place and makes the name durable.
+    /// Moves a verified, synced file into place and syncs the directory.
     func adopt(_ file: String, as digest: Digest) throws(ContentStoreError) {
         let target = path(of: digest)
         withLeases { $0.touch(digest) }
-        // A second writer of the same blob replaces equal bytes: readers of the first keep their inode.
+        // A second writer of the same blob replaces identical bytes; open readers keep their inode.
         guard disk.rename(file, target) == 0 else { throw .last("rename", target) }
         let directory: FileDescriptor
         do throws(SystemError) {

@@ -2,14 +2,14 @@ internal import Files
 internal import Glibc
 package import OCI
 
-/// Why a blob could not be stored or read.
+/// An error of the content store.
 package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
     case notFound(Digest)
-    /// The bytes are not those that were announced.
+    /// The content does not match the expected digest.
     case digestMismatch(expected: Digest, actual: Digest)
     case tooLarge(Digest, size: Int64, maximum: Int64)
     case diskFull(path: String)
-    /// A system call failed: which, on what, with which `errno`.
+    /// A system call failed, with its `errno`.
     case system(call: String, path: String, code: Int32)
 
     package var description: String {
@@ -24,12 +24,12 @@ package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
         }
     }
 
-    /// The error that `errno` tells of.
+    /// Creates the error for the current `errno`.
     static func last(_ call: String, _ path: String) -> ContentStoreError {
         ContentStoreError(SystemError(call, path, code: errno))
     }
 
-    /// The error that a failed system call means to a store.
+    /// Converts a system error, and recognises a full disk.
     init(_ error: SystemError) {
         self =
             error.isDiskFull

@@ -1,9 +1,9 @@
 internal import Files
 internal import Glibc
 
-/// The calls whose order decides what is there after a power cut; stores make them through this, so that a test can watch
-/// the order and say what a cut between any two of them would have left.
+/// The system calls whose order determines the state after a power failure.
 ///
+/// The stores call them through this value, so that tests can record the order and simulate a failure between any two.
 /// Each returns 0, or another value with `errno` set.
 package struct DiskCalls: Sendable {
     /// fsync(2).

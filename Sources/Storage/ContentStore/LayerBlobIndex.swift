@@ -4,13 +4,13 @@ internal import Foundation
 internal import Glibc
 package import OCI
 
-/// Remembers which blob a layer is, so that nothing is pulled, unpacked or compressed twice.
+/// Maps between layers and blobs, so that nothing is pulled, unpacked or compressed twice.
 ///
-/// One small file an entry below `directory`, replaced atomically; losing any costs only time. What an entry names may
-/// have been collected since: callers check that before they rely on it. A file is the digest of its JSON followed by that
-/// JSON, and counts as absent if they do not match.
+/// Each entry is a small file that is replaced atomically; losing one costs only time. Its layer or blob may have been
+/// evicted, which callers must check. A file contains the digest of its JSON and then the JSON, and is ignored if they
+/// do not match.
 package final class LayerBlobIndex: Sendable {
-    /// A layer in one packing.
+    /// The blob of a layer for one compression.
     package struct Packed: Sendable, Hashable, Codable {
         package var diffID: Digest
         package var blob: Descriptor
@@ -23,7 +23,7 @@ package final class LayerBlobIndex: Sendable {
 
     private let directory: String
 
-    /// Opens the index below `directory`, which is made when it does not exist.
+    /// Opens the index in `directory`, which is created if necessary.
     package init(directory: String) throws {
         self.directory = directory
         for kind in ["imported", "packed"] {
@@ -32,9 +32,10 @@ package final class LayerBlobIndex: Sendable {
         }
     }
 
-    /// The layer that an image's blob was unpacked to, by the OCI chain id up to it.
+    /// Returns the layer that was unpacked for an OCI chain id.
     ///
-    /// The chain and not the blob alone: directories that an archive leaves out are those of the layers below.
+    /// The key is the chain rather than the blob, because directories that an archive omits are inherited from lower
+    /// layers.
     package func layer(forChainID chainID: Digest) -> LayerDescriptor? {
         read("imported/" + chainID.hex)
     }
@@ -43,9 +44,7 @@ package final class LayerBlobIndex: Sendable {
         try write(layer, to: "imported/" + chainID.hex)
     }
 
-    /// The blob that the layer became with this compression.
-    ///
-    /// `epoch` is the latest time that its files have there; nil leaves theirs.
+    /// Returns the blob of a layer with this compression and, if given, with timestamps clamped to `epoch`.
     package func packed(_ layer: Digest, _ compression: LayerCompression, epoch: Int64? = nil) -> Packed? {
         read(Self.name(layer, compression, epoch))
     }
@@ -56,7 +55,7 @@ package final class LayerBlobIndex: Sendable {
         try write(packed, to: Self.name(layer, compression, epoch))
     }
 
-    /// Drops what is remembered of layers that are gone.
+    /// Removes the entries of layers that no longer exist.
     package func prune(unless exists: (Digest) -> Bool) {
         for name in DirectoryListing.names(directory + "/packed") ?? [] {
             if let layer = Digest(hex: name.prefix(2 * Digest.byteCount)), exists(layer) { continue }

@@ -1,6 +1,6 @@
 package import OCI
 
-/// How the layers of an exported image are packed (exporter attributes `compression` and `compression-level`).
+/// The compression of an exported image's layers (exporter attributes `compression` and `compression-level`).
 package struct LayerCompression: Sendable, Hashable {
     package enum Algorithm: String, Sendable, Hashable {
         case uncompressed
@@ -11,10 +11,10 @@ package struct LayerCompression: Sendable, Hashable {
     }
 
     package var algorithm: Algorithm
-    /// 0...9 for gzip and estargz, 0 stores; 0...22 for zstd, 0 is its default; ignored for uncompressed.
+    /// 0 to 9 for gzip and estargz (0 stores), 0 to 22 for zstd (0 is its default); ignored for uncompressed.
     package var level: Int
 
-    /// libdeflate's 4 packs programs as small as BuildKit's default does, in two thirds of the time of its own 6.
+    /// libdeflate's level 4 compresses binaries as well as BuildKit's default, in two thirds of the time of level 6.
     private static let gzipLevel = 4
     private static let zstdLevel = 3
 
@@ -27,7 +27,7 @@ package struct LayerCompression: Sendable, Hashable {
         }
     }
 
-    /// The media type of a layer packed so.
+    /// Returns the media type of a layer with this compression.
     package func mediaType(oci: Bool) -> String {
         switch algorithm {
         case .uncompressed: oci ? MediaType.ociLayer : MediaType.dockerLayer
@@ -36,7 +36,7 @@ package struct LayerCompression: Sendable, Hashable {
         }
     }
 
-    /// The media type of a layer packed so that registries may not distribute; Docker has none for zstd.
+    /// Returns the media type of a non-distributable layer with this compression; Docker has none for zstd.
     package func foreignMediaType(oci: Bool) -> String? {
         switch algorithm {
         case .uncompressed: oci ? MediaType.ociNondistributableLayer : MediaType.dockerForeignLayer
@@ -45,15 +45,15 @@ package struct LayerCompression: Sendable, Hashable {
         }
     }
 
-    /// How a layer is packed; nil for a blob that is no layer.
+    /// Returns the compression of a blob; nil if it is not a layer.
     ///
-    /// Only an annotation tells eStargz from gzip.
+    /// Only an annotation distinguishes eStargz from gzip.
     package static func algorithm(of blob: Descriptor) -> Algorithm? {
         let algorithm = Self.algorithm(ofMediaType: blob.mediaType)
         return algorithm == .gzip && !EStargz.annotations(of: blob).isEmpty ? .estargz : algorithm
     }
 
-    /// What the media type of a layer says about its packing; nil for types that are no layers.
+    /// Returns the compression that a media type implies; nil if it is not a layer type.
     package static func algorithm(ofMediaType type: String) -> Algorithm? {
         switch type {
         case MediaType.ociLayer, MediaType.dockerLayer, MediaType.dockerForeignLayer,

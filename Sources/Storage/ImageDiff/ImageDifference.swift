@@ -1,17 +1,16 @@
 internal import Foundation
 internal import OCI
 
-/// How an image that was built again differs from the first one.
+/// The differences between an original image and its rebuild.
 package struct ImageDifference: Sendable {
-    /// A layer whose bytes differ.
+    /// A layer whose diff id differs.
     package struct Layer: Sendable {
-        /// Counted from the lowest one, from 0.
+        /// The position in the image; 0 is the lowest layer.
         package var index: Int
-        /// The instruction that made it, as the first image says it.
+        /// The instruction that created the layer, from the original image's history.
         package var step: String
         package var files: [LayerFiles.Path: LayerFiles.Change]
 
-        /// Whether more than times differ.
         package var differsBeyondTimestamps: Bool { files.values.contains { $0 != .time } }
 
         package init(index: Int, step: String, files: [LayerFiles.Path: LayerFiles.Change]) {
@@ -23,10 +22,10 @@ package struct ImageDifference: Sendable {
 
     package var layers: [Layer] = []
     package var layerCounts: (first: Int, now: Int)
-    /// Members of the configuration that differ, such as `config.Env`; times and names of layers don't count.
+    /// The config fields that differ, such as `config.Env`; timestamps, history and layer digests are ignored.
     package var settings: [String]
 
-    /// Whether both images have the same files and settings, times aside.
+    /// Whether both images have the same files and config, apart from timestamps.
     package var isReproduced: Bool {
         layerCounts.first == layerCounts.now && settings.isEmpty && !layers.contains(where: \.differsBeyondTimestamps)
     }
@@ -37,7 +36,7 @@ package struct ImageDifference: Sendable {
         self.layers = layers
     }
 
-    /// Compares layer by layer; only those of other bytes are read, and downloaded where they have to be.
+    /// Compares two images layer by layer; only layers that differ are downloaded and read.
     package init(of first: StoredImage, and now: StoredImage) async throws {
         self.init(
             layerCounts: (first.layers.count, now.layers.count),
@@ -52,7 +51,7 @@ package struct ImageDifference: Sendable {
         }
     }
 
-    /// The instruction of each layer, or the layer's number where the image has no full history.
+    /// Returns each layer's instruction, or its number if the image's history is incomplete.
     private static func steps(of image: StoredImage) -> [String] {
         let made = (image.configuration.history ?? []).filter { $0.emptyLayer != true }
         return image.layers.indices.map { index in
@@ -70,7 +69,7 @@ package struct ImageDifference: Sendable {
         func members(_ bytes: [UInt8]) -> [String: Data?] {
             var all = (try? JSONSerialization.jsonObject(with: Data(bytes))) as? [String: Any] ?? [:]
             let run = all.removeValue(forKey: "config") as? [String: Any] ?? [:]
-            // BuildKit keeps caches and its own notes there.
+            // BuildKit stores its inline cache and build info in these fields.
             var members = all.filter { !ignoredFields.contains($0.key) && !$0.key.hasPrefix("moby.buildkit.") }
                 .mapValues(text)
             for (key, value) in run { members["config." + key] = text(value) }

@@ -4,15 +4,15 @@ internal import Foundation
 package import OCI
 package import Registry
 
-/// A place that the parts of one image are read from, each checked by its digest.
+/// A source of one image's manifests and blobs, each verified against its digest.
 package protocol ImageStore: Sendable {
-    /// The image's index or manifest.
+    /// The digest of the image's index or manifest.
     var root: Digest { get }
-    /// An index or manifest whole.
+    /// Reads an index or manifest.
     func document(_ digest: Digest) async throws -> [UInt8]
-    /// A small blob whole.
+    /// Reads a small blob into memory.
     func blob(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8]
-    /// The path of a file with a blob.
+    /// Returns the path of a local file with the blob.
     func file(_ descriptor: Descriptor) async throws -> String
 }
 
@@ -23,15 +23,15 @@ package struct LayoutStore: ImageStore {
     private let directory: String
     package let root: Digest
 
-    /// The image with that digest in a layout.
+    /// Opens the image with this digest in a layout.
     package init(directory: String, root: Digest) {
         self.directory = directory
         self.root = root
     }
 
-    /// Unpacks an archive with a layout into `directory`, which is empty, and takes its first image.
+    /// Extracts an OCI layout archive into the empty `directory`, and opens its first image.
     ///
-    /// Nothing but blobs and the index is written, whatever else the archive has.
+    /// Only blobs are extracted, whatever else the archive contains.
     package init(archive path: String, into directory: String) throws {
         do { self = try Self.unpacked(path, into: directory) } catch let error as ArchiveError {
             throw StoredImageError.noArchive(path, "\(error)")
@@ -94,13 +94,13 @@ package struct LayoutStore: ImageStore {
     }
 }
 
-/// An image in a registry; layers are downloaded when they are asked for.
+/// An image in a registry; layers are downloaded on demand.
 package struct RegistryStore: ImageStore {
     private let repository: Repository
     private let directory: String
     package let root: Digest
 
-    /// Finds out what the repository's reference means; layers go into `directory`.
+    /// Resolves the repository's reference; layers are downloaded into `directory`.
     package init(_ repository: Repository, layersIn directory: String) async throws {
         self.repository = repository
         self.directory = directory

@@ -3,16 +3,18 @@ internal import Files
 package import OCI
 internal import Transfer
 
-/// What a layer does to the files of an image, by path.
+/// The entries of a layer, by path.
 package struct LayerFiles: Sendable {
-    /// Most files of one layer that are compared; each takes some 500 bytes.
+    /// The maximum number of files per layer; each takes about 500 bytes of memory.
     static let filesMax = 4_000_000
-    /// Most bytes of the names, targets and attributes of one layer's files: they stay in memory.
+    /// The maximum total size of a layer's names, link targets and attributes, which stay in memory.
     static let metadataBytesMax = 1 << 30
-    /// Most content of one layer's files: a small archive can claim any size with holes, and they are hashed too.
+    /// The maximum content size of a layer.
+    ///
+    /// A small archive can declare huge sparse files, whose holes are hashed too.
     static let contentBytesMax: Int64 = 256 << 30
 
-    /// Where a file is, byte for byte: names that only look the same are others.
+    /// A path that is compared byte by byte, without Unicode normalisation.
     package struct Path: Sendable, Hashable, Comparable, ExpressibleByStringLiteral, CustomStringConvertible {
         var bytes: [UInt8]
 
@@ -29,7 +31,7 @@ package struct LayerFiles: Sendable {
         var kind: UInt8
         var mode: UInt16
         var owner: [UInt32]
-        /// Of a link: where it leads.
+        /// The target of a link.
         var target: [UInt8] = []
         var device: [UInt32] = []
         var attributes: [ExtendedAttribute] = []
@@ -37,12 +39,12 @@ package struct LayerFiles: Sendable {
         var modified: FileTime
     }
 
-    /// What is different about a file of two layers.
+    /// The difference of one path between two layers.
     package enum Change: Sendable, Hashable {
         case missing
         case added
         case changed([String])
-        /// Nothing but the time of its last change.
+        /// Only the modification time differs.
         case time
     }
 
@@ -50,9 +52,9 @@ package struct LayerFiles: Sendable {
     private var contentBytes: Int64 = 0
     private var metadataBytes = 0
 
-    /// Reads a layer's archive, compressed or not, whose content has to have the digest `expected`.
+    /// Reads a layer archive, compressed or not, and verifies its diff id against `expected`.
     ///
-    /// - Throws: `StoredImageError` for an archive that is broken, or too large to be compared.
+    /// - Throws: `StoredImageError` if the archive is corrupt or too large to compare.
     package init(archive path: String, expecting expected: Digest) throws {
         do { try read(path, expected) } catch let error as ArchiveError {
             throw StoredImageError.corrupt(expected, "\(error)")
@@ -68,7 +70,7 @@ package struct LayerFiles: Sendable {
             while name.last == UInt8(ascii: "/") { name = name.dropLast() }
             while name.first == UInt8(ascii: "/") { name = name.dropFirst() }
             let path = Path([UInt8(ascii: "/")] + name)
-            // Links between two of one name keep the first one's content.
+            // Reject duplicates: a hard link between two entries of one name would keep the first entry's content.
             if let first = files[path], first.kind != entry.kind.rawValue || entry.kind != .directory {
                 throw StoredImageError.corrupt(expected, "it has the file \(path) twice")
             }
@@ -116,7 +118,7 @@ package struct LayerFiles: Sendable {
         return file
     }
 
-    /// What became of each file in `other`; equal ones are left out.
+    /// Returns the paths that differ in `other`.
     package func changes(in other: LayerFiles) -> [Path: Change] {
         var changes: [Path: Change] = [:]
         for (path, file) in files {

@@ -2,9 +2,9 @@ internal import FoundationEssentials
 package import OCI
 internal import Registry
 
-/// One platform's image as it lies in a registry, an archive or a layout, with the provenance that belongs to it.
+/// One platform's image in a registry, archive or layout, with its provenance.
 package struct StoredImage: Sendable {
-    /// Longest statement that is read: a provenance has 32 MiB at most, and some more as a statement.
+    /// The maximum size of a statement: a provenance of up to 32 MiB, plus its envelope.
     private static let statementBytesMax = 48 << 20
     private static let provenanceType = "https://slsa.dev/provenance/"
     private static let predicateKey = "in-toto.io/predicate-type"
@@ -12,16 +12,16 @@ package struct StoredImage: Sendable {
 
     package let platform: Platform
     package let configuration: ImageConfig
-    /// The configuration's text.
+    /// The config JSON.
     package let configurationText: [UInt8]
     package let layers: [Descriptor]
-    /// An in-toto statement; nil when nobody wrote one.
+    /// The provenance as an in-toto statement, if the image has one.
     package let provenance: [UInt8]?
     let store: any ImageStore
 
-    /// Reads the image for `platform`, or for this machine's among several.
+    /// Reads the image for `platform`; without one, the only image or that for this machine.
     ///
-    /// - Throws: `StoredImageError` when there is none or it is broken; what the store throws.
+    /// - Throws: `StoredImageError` if the image is missing or corrupt; the store's errors.
     package init(in store: any ImageStore, platform wanted: Platform?) async throws {
         let root = try await store.document(store.root)
         let entry: Digest
@@ -83,7 +83,7 @@ package struct StoredImage: Sendable {
     }
 }
 
-/// Why an image cannot be read.
+/// An error while reading a stored image.
 package enum StoredImageError: Error, Hashable, CustomStringConvertible {
     case noPlatform(Platform, [String])
     case corrupt(Digest, String)

@@ -1,18 +1,18 @@
 /// One challenge of a `WWW-Authenticate` header (RFC 9110 §11.6.1).
 struct AuthChallenge: Sendable, Hashable {
-    /// Lower case, such as `bearer`.
+    /// The scheme in lower case, such as `bearer`.
     var scheme: String
-    /// Names in lower case.
+    /// The parameters, by lower-case name.
     var parameters: [String: String]
 
-    /// All challenges of a header value; what can't be read is left out.
+    /// Parses all challenges of a header value, and ignores malformed parts.
     static func parse(_ header: String) -> [AuthChallenge] {
         var scanner = ChallengeScanner(bytes: Array(header.utf8))
         return scanner.challenges()
     }
 }
 
-/// Reads challenges: `scheme name=value, name="quoted value", scheme …`.
+/// Parses challenges: `scheme name=value, name="quoted value", scheme …`.
 private struct ChallengeScanner {
     let bytes: [UInt8]
     var position = 0

@@ -3,13 +3,13 @@ internal import Interfaces
 
 /// Answers the authentication challenges of registries for one user of one repository.
 ///
-/// The node requests a token itself first, with the client's credentials or anonymously. If that fails, or the registry
-/// rejects the token, the client's session is asked for one (docs/dev/decisions/006-registry-tokens.md). Tokens live as long as
-/// the access to the repository, so none outlives or crosses the session that it came from.
+/// The node first requests a token itself, with the client's credentials or anonymously. If that fails, or the registry
+/// rejects the token, it asks the client's session (docs/dev/decisions/006-registry-tokens.md). Tokens live only as
+/// long as the repository access, so they never outlive or cross sessions.
 actor Authorizer {
-    /// What a request needs access to.
+    /// The host and scopes that a request needs access to.
     struct Target: Sendable {
-        /// The host that gets the request; after a redirect, not the registry of the reference.
+        /// The host that receives the request; after a redirect it differs from the reference's registry.
         var endpoint: RegistryEndpoint
         var scopes: [String]
         /// The image or blob, for messages.
@@ -37,10 +37,10 @@ actor Authorizer {
         var expires: ContinuousClock.Instant?
     }
 
-    /// The lifetime of a token whose server names none (distribution's token specification).
+    /// The lifetime of a token that specifies none (distribution's token specification).
     private static let defaultLifetimeSeconds: Int64 = 60
     private static let lifetimeSecondsMax: Int64 = 86_400
-    /// Scopes of one token request; a registry could name new ones without end.
+    /// The maximum number of scopes per token request; a registry could keep naming new ones.
     private static let scopesMax = 32
 
     private let credentials: any CredentialSource
@@ -92,7 +92,7 @@ actor Authorizer {
 
     private static func key(_ target: Target) -> [String] { [target.endpoint.host] + target.scopes }
 
-    /// Both sources of a token, the one that gave the previous token first.
+    /// Returns both token sources, starting with the one that issued the previous token.
     private static func methods(for request: RegistryTokenRequest, after previous: Method?) -> [Method] {
         if case .clientToken = previous { return [.clientToken(request), .nodeToken(request)] }
         return [.nodeToken(request), .clientToken(request)]

@@ -2,13 +2,13 @@ package import Interfaces
 package import OCI
 internal import Synchronization
 
-/// Where logins come from; asked only after a registry wanted one.
+/// A source of registry credentials; it is queried only after a registry sends a challenge.
 package protocol CredentialSource: Sendable {
-    /// The login for a registry host such as `registry-1.docker.io` or `localhost:5000`; nil is anonymous.
+    /// Returns the credentials for a host such as `registry-1.docker.io` or `localhost:5000`; nil for anonymous access.
     func credentials(forHost host: String) async throws -> RegistryCredentials?
-    /// A token that the client has configured or fetches itself; nil when it provides none.
+    /// Returns a token that the client has configured or fetches itself, if any.
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
-    /// The client's session that the logins are of; what a registry says counts until its end.
+    /// The client session that owns the credentials; registry responses are cached until it ends.
     var session: (any AnyObject & Sendable)? { get }
 }
 
@@ -19,13 +19,13 @@ extension CredentialSource {
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
 }
 
-/// Knows no logins: anonymous access everywhere.
+/// A source without credentials, for anonymous access.
 package struct AnonymousCredentials: CredentialSource {
     package init() {}
     package func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
 }
 
-/// Logins from a closure.
+/// A credential source backed by closures.
 package struct ClosureCredentials: CredentialSource {
     private let provider: @Sendable (_ host: String) async throws -> RegistryCredentials?
     private let tokenProvider: @Sendable (RegistryTokenRequest) async throws -> RegistryToken?
@@ -40,25 +40,24 @@ package struct ClosureCredentials: CredentialSource {
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? { try await provider(host) }
 
-    /// Calls the second closure.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { try await tokenProvider(request) }
 }
 
-/// Tells whether two logins are the same, without keeping either.
+/// A hash that compares credentials without retaining them.
 ///
-/// It lives in memory and on links between nodes only.
+/// It exists only in memory and on connections between nodes.
 package struct CredentialsHash: Hashable, Sendable {
     package let digest: Digest
 
     package init(digest: Digest) { self.digest = digest }
 
-    /// The mark of a login at a registry host.
+    /// Hashes the credentials for a registry host.
     package init(_ login: RegistryCredentials, host: String) {
         digest = Digest.of([host, login.username, login.secret].joined(separator: "\0").utf8)
     }
 }
 
-/// Logins of another source, and which of them a registry was given.
+/// Wraps a credential source, and records which credentials were used.
 package final class RecordingCredentials: CredentialSource {
     private let base: any CredentialSource
     private let used = Mutex<Set<CredentialsHash>>([])
@@ -67,7 +66,7 @@ package final class RecordingCredentials: CredentialSource {
 
     package var session: (any AnyObject & Sendable)? { base.session }
 
-    /// Marks of all logins that were asked for; none after anonymous access.
+    /// The hashes of all credentials that were returned; empty after anonymous access.
     package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? {
@@ -76,7 +75,7 @@ package final class RecordingCredentials: CredentialSource {
         return login
     }
 
-    /// Notes a token like a login: what a registry returns for it is not public.
+    /// Records a token like other credentials, because content fetched with it is not public.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         guard let token = try await base.token(for: request) else { return nil }
         let hash = CredentialsHash(RegistryCredentials(username: "", secret: token.text), host: request.host)

@@ -1,9 +1,9 @@
 internal import Foundation
 internal import HTTP
 
-/// A registry's answer, whose body is read with a bound.
+/// Reading of registry responses, with size limits.
 extension HTTPAnswer {
-    /// Longest error text that is taken into a message.
+    /// The maximum size of an error body that is read.
     private static let errorBytesMax = 64 << 10
     private static let errorTextMax = 300
 
@@ -11,7 +11,7 @@ extension HTTPAnswer {
 
     var contentLength: Int64? { header("Content-Length").flatMap { Int64($0) } }
 
-    /// The whole body; throws when it is longer than `bytesMax`.
+    /// Reads the whole body; throws if it exceeds `bytesMax`.
     func body(bytesMax: Int, subject: String, host: String) async throws -> [UInt8] {
         do {
             if let bytes = try await bytes(upTo: bytesMax) { return bytes }
@@ -22,7 +22,7 @@ extension HTTPAnswer {
             .invalid, subject: subject, host: host, detail: "more than the \(bytesMax) bytes allowed")
     }
 
-    /// The whole body; nil when it is longer.
+    /// Reads the whole body; returns nil if it exceeds `bytesMax`.
     private func bytes(upTo bytesMax: Int) async throws -> [UInt8]? {
         var bytes: [UInt8] = []
         for try await piece in body {
@@ -32,7 +32,7 @@ extension HTTPAnswer {
         return bytes
     }
 
-    /// The error that a status other than success means, with the registry's own words.
+    /// Converts an unsuccessful response to an error that includes the registry's message.
     func error(subject: String, host: String) async -> RegistryError {
         let kind: RegistryError.Kind =
             switch status {

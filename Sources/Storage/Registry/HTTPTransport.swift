@@ -5,7 +5,7 @@ internal import Synchronization
 /// Sends the requests of one repository access, and turns connection failures into `RegistryError`.
 final class HTTPTransport: Sendable {
     private let client: HTTPClient
-    /// Told when a registry or token server keeps a request waiting.
+    /// Called when a registry or token server is slow to respond.
     let waiting: HTTPRequest.Notice?
     /// By host: the index of the variant that last got a response.
     private let preferredVariants = Mutex<[String: Int]>([:])

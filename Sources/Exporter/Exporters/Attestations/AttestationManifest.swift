@@ -2,29 +2,31 @@ internal import GoFormats
 internal import ImageSource
 internal import OCI
 
-/// The manifest that ties statements to an image: one layer a statement.
+/// The manifest that attaches in-toto statements to an image, with one layer per statement.
 struct AttestationManifest: Sendable {
     private static let artifactType = "application/vnd.docker.attestation.manifest.v1+json"
     private static let emptyType = "application/vnd.oci.empty.v1+json"
-    /// The content of configs that say nothing, and its Base64 form.
+    /// The empty config, and its Base64 form.
     private static let empty = (text: Array("{}".utf8), data: "e30=")
     private static let platform = Platform(os: "unknown", architecture: "unknown")
 
     /// The image's manifest.
     let image: Descriptor
-    /// With annotations that name their predicates' types.
+    /// The statement layers, annotated with their predicate types.
     let statements: [Descriptor]
-    /// Whether it is an OCI artifact that refers to the image; else a plain image, which older registries need.
+    /// Whether the manifest is an OCI artifact that refers to the image.
+    ///
+    /// Older registries need a plain image manifest.
     let isArtifact: Bool
 
-    /// A statement as a layer.
+    /// Returns the layer descriptor of a statement.
     static func layer(_ digest: Digest, size: Int, predicateType: String) -> Descriptor {
         Descriptor(
             mediaType: AttestationStorage.statementType, digest: digest, size: Int64(size),
             annotations: [AttestationStorage.predicateKey: predicateType])
     }
 
-    /// The text of its config, which has to be stored beside it.
+    /// The config blob, which must be stored with the manifest.
     var config: [UInt8] {
         guard !isArtifact else { return Self.empty.text }
         return JSONValue([
@@ -50,7 +52,7 @@ struct AttestationManifest: Sendable {
         ])
     }
 
-    /// Its entry in the index.
+    /// Returns the manifest's entry in the image index.
     func descriptor(_ digest: Digest, size: Int) -> Descriptor {
         Descriptor(
             mediaType: MediaType.ociManifest, digest: digest, size: Int64(size),

@@ -2,7 +2,7 @@ internal import Foundation
 internal import GoFormats
 package import Interfaces
 
-/// An in-toto statement that somebody else wrote, such as a scanner.
+/// An in-toto statement written by another tool, such as an SBOM scanner.
 package struct InTotoStatement: Sendable {
     package var predicateType: String
     package var subjects: [Attestation.Subject]
@@ -14,7 +14,7 @@ package struct InTotoStatement: Sendable {
         var digest: [String: String]?
     }
 
-    /// Reads a file of a bundle; `path` names it in errors.
+    /// Parses a file of an attestation bundle; `path` names it in errors.
     package init(_ text: [UInt8], path: String) throws(ExportError) {
         guard let members = RawJSONObject(text)?.members else {
             throw .result("cannot decode in-toto statement: \(path) is not a single JSON object")
@@ -32,7 +32,7 @@ package struct InTotoStatement: Sendable {
         predicate = members["predicate"] ?? Array("null".utf8)
     }
 
-    /// A predicate as compact JSON; an empty one is `null`.
+    /// Returns a predicate as compact JSON; an empty predicate is `null`.
     package static func predicate(_ text: [UInt8], path: String) throws(ExportError) -> [UInt8] {
         guard !text.isEmpty else { return Array("null".utf8) }
         guard let compact = RawJSONObject.compact(text) else {

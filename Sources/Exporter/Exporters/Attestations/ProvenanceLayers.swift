@@ -3,20 +3,20 @@ internal import Foundation
 internal import GoFormats
 internal import OCI
 
-/// Adds to a provenance which blobs of the image each step's output consists of.
+/// Adds the image blobs of each step's output to a provenance predicate.
 ///
-/// The home node knows the outputs by the cluster's names of their layers; the blobs come to be with the image.
+/// The coordinator records outputs by layer id, because the blobs only exist once the image is exported.
 struct ProvenanceLayers {
     let chain: LayerChain
-    /// The exported layers, as many as `chain` has.
+    /// The exported blobs, one per layer of `chain`.
     let blobs: [Descriptor]
 
-    /// Where the details of the build are in SLSA provenance v1 and v0.2.
+    /// The JSON paths of the build metadata in SLSA provenance v1 and v0.2.
     private static let paths = [
         ["runDetails", "metadata", "buildkit_metadata"], ["metadata", "https://mobyproject.org/buildkit@v1#metadata"],
     ]
 
-    /// The predicate with the blobs; unchanged if it names no layers.
+    /// Returns the predicate with the blobs added, or unchanged if it lists no layers.
     func added(to predicate: [UInt8]) -> [UInt8] {
         Self.paths.lazy.compactMap { changed(predicate, at: $0[...]) }.first ?? predicate
     }

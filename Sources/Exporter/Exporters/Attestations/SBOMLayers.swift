@@ -4,16 +4,16 @@ internal import GoFormats
 internal import OCI
 internal import Transfer
 
-/// Adds to an SPDX document which layer of the image each file is from.
+/// Annotates the files of an SPDX document with the image layer that contains them.
 struct SBOMLayers {
     let tree: MergedTree
     let chain: LayerChain
-    /// The exported layers, as many as `chain` has.
+    /// The exported blobs, one per layer of `chain`.
     let blobs: [Descriptor]
 
-    /// The document with a comment `layerID: DIGEST` at each file that has none; unchanged if it is no SPDX document.
+    /// Adds the comment `layerID: DIGEST` to each file that has no comment.
     ///
-    /// Members keep their values, sorted by name.
+    /// Other formats than SPDX are returned unchanged. Object members keep their values and are sorted by name.
     func added(to document: [UInt8]) -> [UInt8] {
         guard var spdx = RawJSONObject(document), spdx.members["spdxVersion"] != nil,
             let files = spdx.members["files"].flatMap(RawJSONObject.elements)

@@ -2,25 +2,25 @@ internal import GoFormats
 package import OCI
 package import Interfaces
 
-/// An in-toto statement whose subjects are known when the result is exported.
+/// An in-toto statement whose subjects are filled in when the result is exported.
 package struct StatementDraft: Sendable, Hashable {
-    /// What in-toto calls the form of all statements that are written.
+    /// The in-toto type of all statements that PeerBuild writes.
     static let type = "https://in-toto.io/Statement/v1"
-    /// The type of SPDX documents.
+    /// The predicate type of SPDX documents.
     package static let spdx = "https://spdx.dev/Document"
-    /// What the types of all versions of SLSA provenance begin with.
+    /// The prefix of the predicate types of all SLSA provenance versions.
     static let provenance = "https://slsa.dev/provenance/"
 
-    /// The name of its file in exported directories and archives.
+    /// The file name in `local` and `tar` exports.
     package var name: String
     package var predicateType: String
-    /// The predicate as compact JSON, in the content store or at a peer.
+    /// The blob with the predicate as compact JSON, in the content store or at a peer.
     package var predicate: Descriptor
-    /// None mean what is exported.
+    /// The subjects; an empty list stands for the exported image or files.
     package var subjects: [Attestation.Subject]
-    /// Whether it belongs only in images that are stored or pushed.
+    /// Whether the statement is attached only to images of the `image` exporter.
     package var isInlineOnly: Bool
-    /// Whether it is the SBOM of the result itself, to which the layers of the files are added.
+    /// Whether this is the SBOM of the result itself, whose files are annotated with their layers.
     package var isCoreSBOM: Bool
 
     package init(
@@ -35,10 +35,10 @@ package struct StatementDraft: Sendable, Hashable {
         self.isCoreSBOM = isCoreSBOM
     }
 
-    /// Something that a statement is about, as in-toto writes it.
+    /// An in-toto subject.
     struct Named: Sendable, Hashable {
         var name: String
-        /// Hexadecimal digits by algorithm.
+        /// Hex digests by algorithm.
         var digests: [String: String]
 
         init(_ name: String, _ digests: [String: String]) {
@@ -49,7 +49,7 @@ package struct StatementDraft: Sendable, Hashable {
         init(_ name: String, _ digest: Digest) { self.init(name, ["sha256": digest.hex]) }
     }
 
-    /// The whole statement; `exported` are the image's names or the exported files.
+    /// Returns the complete statement; `exported` lists the image's names or the exported files.
     func statement(_ predicate: [UInt8], about exported: [Named]) -> JSONValue {
         var named: [Named] = []
         for subject in subjects.isEmpty ? [.exported(name: "")] : subjects {

@@ -6,15 +6,15 @@ internal import GoFormats
 internal import OCI
 internal import Transfer
 
-/// The statements about an exported tree as files of their own, until they are sent.
+/// A temporary directory with the attestation files of a `local` or `tar` export.
 final class StatementFiles: Sendable {
     private static let pieceBytes = 1 << 20
 
     let path: String
 
-    /// Writes the statements of a platform whose tree is at `root`.
+    /// Writes the statements of one platform, whose root filesystem is at `root`.
     ///
-    /// `suffix` tells platforms apart that share a directory; empty where they don't.
+    /// `suffix` distinguishes platforms that share a directory, and is empty otherwise.
     init(
         _ drafts: [StatementDraft], about tree: MergedTree, at root: String, prefix: String, suffix: String,
         content: ContentStore, below directory: String
@@ -39,7 +39,7 @@ final class StatementFiles: Sendable {
 
     func remove() { FileTree.remove(path) }
 
-    /// What the files are called: `PREFIXprovenance.json`, and `PREFIXprovenance.linux_amd64.json` with a suffix.
+    /// Returns the file names: `PREFIXprovenance.json`, or `PREFIXprovenance.linux_amd64.json` with a suffix.
     static func names(
         _ drafts: [StatementDraft], prefix: String, suffix: String
     ) throws(ExportError) -> [String] {
@@ -59,7 +59,7 @@ final class StatementFiles: Sendable {
         return names
     }
 
-    /// All regular files of a tree with the digests of their content, in path order.
+    /// Lists the regular files of a tree with their content digests, in path order.
     private static func files(of tree: MergedTree, at root: String) throws -> [StatementDraft.Named] {
         var files: [StatementDraft.Named] = []
         let directory = try FileDescriptor.open(root, O_RDONLY | O_DIRECTORY)

@@ -4,18 +4,18 @@ internal import Glibc
 internal import Interfaces
 internal import Transfer
 
-/// Writes the tree below a directory as tar entries, in path order, hard links as links.
+/// Writes a directory tree as tar entries in path order, preserving hard links.
 struct DirectoryArchiver: Sendable {
     private static let pieceBytes = 1 << 20
-    /// Deepest directory that is walked; a path of that depth exceeds PATH_MAX on its own.
+    /// The maximum directory depth; a path of that depth already exceeds PATH_MAX.
     private static let depthMax = 2048
 
     let root: String
-    /// Directory of the archive that the tree goes to; empty is its root.
+    /// The directory in the archive that receives the tree; empty for the archive's root.
     let prefix: String
-    /// Time of all entries, in seconds since 1970; nil leaves theirs.
+    /// The timestamp of all entries in Unix seconds, or nil to keep their own.
     let epoch: Int64?
-    /// Whether the archive has the directory already.
+    /// Whether the archive already has an entry for `prefix`.
     var hasDirectory = false
 
     private struct FileID: Hashable {
@@ -49,7 +49,7 @@ struct DirectoryArchiver: Sendable {
         }
     }
 
-    /// Writes one entry; true when it is a directory.
+    /// Writes one entry; returns whether it is a directory.
     private func entry(
         _ path: [UInt8], links: inout [FileID: [UInt8]], to sink: any ByteSink
     ) async throws -> Bool {
@@ -79,7 +79,7 @@ struct DirectoryArchiver: Sendable {
         return header.kind == .directory
     }
 
-    /// The header by file type; nil for sockets, which tar can't hold.
+    /// Returns the header for a file's type; nil for sockets, which tar cannot store.
     private static func header(_ path: [UInt8], _ status: stat) -> TarEntry? {
         var header = TarEntry(name: path, kind: .file)
         header.mode = UInt16(status.st_mode & 0o7777)
@@ -142,7 +142,7 @@ struct DirectoryArchiver: Sendable {
         return target
     }
 
-    /// The extended attributes that belong to the file; overlayfs's own are left out.
+    /// Reads a file's extended attributes, except those of overlayfs.
     private static func xattrs(_ full: [CChar], _ path: [UInt8]) throws -> [ExtendedAttribute] {
         var result: [ExtendedAttribute] = []
         for text in (try? ExtendedAttributes.names(at: full, shown: "")) ?? [] {

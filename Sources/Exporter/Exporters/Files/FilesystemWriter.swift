@@ -11,18 +11,17 @@ internal import Synchronization
 internal import Tasks
 internal import Transfer
 
-/// Exports file trees instead of images (exporters `tar` and `local`).
+/// Writes the files of a result, for the `tar` and `local` exporters.
 package struct FilesystemWriter: Sendable {
     static let attributes: Set = ["source-date-epoch", "attestation-prefix"]
 
     private let snapshots: SnapshotStore
-    /// Has what is stated about the trees.
+    /// The store of the attestation predicates.
     private let content: ContentStore
-    /// Where the trees of several platforms are put side by side.
+    /// The directory for temporary mount points and attestation files, created on demand.
     private let workDirectory: String
     private let progress: OperationContext.Progress
 
-    /// Makes an exporter; `workDirectory` is for short-lived mount points and is made when needed.
     package init(
         snapshots: SnapshotStore, content: ContentStore, workDirectory: String,
         progress: @escaping OperationContext.Progress = { _ in }
@@ -33,7 +32,7 @@ package struct FilesystemWriter: Sendable {
         self.progress = progress
     }
 
-    /// Streams the trees as one tar archive; the trees of several platforms get a directory each.
+    /// Streams the result as one tar archive; each platform of a multi-platform result gets a directory.
     func exportTar(_ input: ExportInput, to sink: any ByteSink) async throws {
         progress(.started("sending tarball"))
         try await withViews(input, isSplit: input.isMultiPlatform) { views in
@@ -50,9 +49,9 @@ package struct FilesystemWriter: Sendable {
         progress(.done("sending tarball"))
     }
 
-    /// Lends `body` a directory that holds the trees, for as long as it runs.
+    /// Calls `body` with a temporary directory that contains the result.
     ///
-    /// Several platforms get a directory each, or with `platform-split=false` share one.
+    /// Each platform gets a subdirectory, unless `platform-split=false` merges them.
     func withDirectory<Result: Sendable>(
         _ input: ExportInput, _ body: @Sendable (SentDirectory) async throws -> Result
     ) async throws -> Result {
@@ -79,15 +78,15 @@ package struct FilesystemWriter: Sendable {
         }
     }
 
-    /// One platform's tree and the directory that it goes to; empty is the root of the export.
+    /// One platform's mounted snapshot and its directory in the export; an empty name is the export's root.
     private struct View: Sendable {
         var directory: String
         var path: String
         var epoch: Int64?
-        /// The directory of the files that go with the tree, if there are any.
+        /// The directory of the attestation files, if there are any.
         var statements: String?
 
-        /// All of it, the highest first.
+        /// All directories to merge, uppermost first.
         var all: [String] { (statements.map { [$0] } ?? []) + [path] }
     }
 
@@ -116,7 +115,7 @@ package struct FilesystemWriter: Sendable {
         return try await body(views)
     }
 
-    /// Writes what is stated about a platform's tree; nil when there is nothing for files.
+    /// Writes a platform's attestation files; returns nil if there are none.
     private func statements(
         about item: ExportInput.Item, at root: String, of input: ExportInput, isSplit: Bool
     ) async throws -> StatementFiles? {
@@ -131,7 +130,7 @@ package struct FilesystemWriter: Sendable {
         }
     }
 
-    /// Two platforms that share a directory may not have a file of the same name.
+    /// Throws if two platforms that share a directory have a file with the same path.
     private func refuseOverwriting(_ input: ExportInput) throws {
         guard input.items.count > 1 else { return }
         var owners: [[UInt8]: (id: String, isDirectory: Bool)] = [:]
@@ -153,7 +152,7 @@ package struct FilesystemWriter: Sendable {
     }
 }
 
-/// A directory in which the trees of several platforms are put together.
+/// A temporary directory that combines the snapshots of several platforms.
 private final class StagingDirectory: Sendable {
     let path: String
     private let mounted = Mutex<[String]>([])
@@ -163,7 +162,7 @@ private final class StagingDirectory: Sendable {
         try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
     }
 
-    /// Shows trees in one, the highest first, as a directory of this one.
+    /// Mounts the merged `trees`, uppermost first, as the subdirectory `name`.
     func show(_ trees: [String], as name: String) throws {
         let target = path + "/" + name
         try FileManager.default.createDirectory(atPath: target, withIntermediateDirectories: false)
@@ -171,7 +170,7 @@ private final class StagingDirectory: Sendable {
         try mount(trees[0], at: target, type: nil, MS_BIND, options: nil)
     }
 
-    /// Shows all trees in one.
+    /// Mounts the merged `trees` on this directory.
     func join(_ trees: [String]) throws { try join(trees, at: path) }
 
     private func join(_ trees: [String], at target: String) throws {

@@ -3,16 +3,15 @@ package import ImageSource
 internal import Foundation
 package import OCI
 
-/// An image, or several under one index, ready to be pushed or written: every document is in the content store.
+/// An image or multi-platform image whose manifests and configs are in the content store, ready to be pushed or sent.
 package struct AssembledImage: Sendable {
     /// One platform's image.
     package struct Part: Sendable {
         package var manifest: Descriptor
         package var config: Descriptor
         package var layers: [Descriptor]
-        /// Registries that have a layer's blob, by its digest.
+        /// The registries that have each layer's blob, by digest.
         package var origins: [Digest: [BlobOrigin]]
-        /// What is stated about the image, if anything.
         package var attestation: Attested?
     }
 
@@ -23,21 +22,21 @@ package struct AssembledImage: Sendable {
         package var statements: [Descriptor]
     }
 
-    /// The index, or the only manifest; with the annotations of its descriptor.
+    /// The descriptor of the index or the only manifest, with its annotations.
     package var root: Descriptor
     package var parts: [Part]
     package var isIndex: Bool
     package var names: [Reference]
-    /// RFC 3339 time that the image was made, if known.
+    /// The creation time in RFC 3339 format, if known.
     package var created: String?
 
-    /// In the order of the index: images, then what is stated about them.
+    /// The manifests in index order: images first, then attestations.
     package var manifests: [Descriptor] { parts.map(\.manifest) + parts.compactMap(\.attestation?.manifest) }
 
     /// The registries that have each layer's blob.
     var origins: [Digest: [BlobOrigin]] { parts.reduce(into: [:]) { $0.merge($1.origins) { first, _ in first } } }
 
-    /// All blobs in the order in which they have to be written: layers and configs, manifests, index; each once.
+    /// All distinct blobs in upload order: layers and configs, manifests, index.
     package var blobs: [(descriptor: Descriptor, kind: String)] {
         var seen: Set<Digest> = []
         var result: [(descriptor: Descriptor, kind: String)] = []
@@ -55,7 +54,7 @@ package struct AssembledImage: Sendable {
         return result
     }
 
-    /// The keys of BuildKit's exporter response.
+    /// The entries of BuildKit's exporter response.
     package var response: [String: String] {
         var result = [
             "containerimage.digest": root.digest.description,
@@ -66,7 +65,7 @@ package struct AssembledImage: Sendable {
         return result
     }
 
-    /// The descriptor of the whole, with the time of creation beside the annotations that were asked for.
+    /// The root descriptor, with the creation time added to the requested annotations.
     private var rootDescriptor: JSONValue {
         var descriptor = root
         var annotations = root.annotations ?? [:]
@@ -75,13 +74,13 @@ package struct AssembledImage: Sendable {
         return descriptor.json
     }
 
-    /// Adds the time of creation unless the build gave one.
+    /// Adds the creation time unless the build has set that annotation.
     private func addCreated(to annotations: inout [String: String]) {
         let key = "org.opencontainers.image.created"
         annotations[key] = annotations[key] ?? created
     }
 
-    /// `index.json` of a layout that holds this image: an entry a name, or one without.
+    /// The `index.json` of an OCI layout with this image: one entry per name, or one unnamed entry.
     var layoutIndex: JSONValue {
         let entries: [JSONValue] = (names.isEmpty ? [nil] : names.map { Optional($0) }).map { name in
             var descriptor = root

@@ -2,33 +2,33 @@ internal import Foundation
 internal import GoFormats
 internal import OCI
 
-/// Makes a frontend's image config fit the layers that are exported with it.
+/// Updates a frontend's image config to match the exported layers.
 ///
-/// `rootfs`, `history` and `created` are replaced, everything else stays as the frontend wrote it.
+/// It replaces `rootfs`, `history` and `created`, and preserves all other fields.
 struct ConfigPatch: Sendable {
-    /// One exported layer, as far as the config tells of it.
+    /// The facts of an exported layer that appear in the config.
     struct Layer: Sendable {
         var diffID: Digest
-        /// RFC 3339; the history of a layer that has no time gets this one.
+        /// The RFC 3339 time for a history entry that has none.
         var created: String
     }
 
-    /// What BuildKit writes for layers that no instruction accounts for.
+    /// BuildKit's history comment for layers without an instruction.
     private static let comment = "buildkit.exporter.image.v0"
     private static let defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
     var platform: Platform
     var layers: [Layer]
-    /// Layers of `layers` that the base image brought.
+    /// The number of `layers` that belong to the base image.
     var baseLayerCount: Int
-    /// RFC 3339; nil leaves the times.
+    /// `SOURCE_DATE_EPOCH` in RFC 3339 format, or nil to keep timestamps.
     var epoch: String?
-    /// History of the base image, whose times stay whatever the epoch is.
+    /// The history of the base image, whose timestamps the epoch does not change.
     var baseHistory: [ImageConfig.History] = []
-    /// Records of a cache, as JSON text.
+    /// The inline cache records as JSON.
     var inlineCache: [UInt8]?
 
-    /// The patched config, compact, and its `created` time.
+    /// Returns the patched config as compact JSON, and its `created` time.
     func apply(to config: [UInt8]?) throws(ExportError) -> (bytes: [UInt8], created: String?) {
         if config == Array("null".utf8) { throw .result("invalid null image config for export") }
         guard var object = RawJSONObject(config ?? emptyConfig) else {
@@ -51,14 +51,14 @@ struct ConfigPatch: Sendable {
         object.members["rootfs"] = rootfs.compact
         object.members["history"] = JSONValue.array(history.map(Self.value)).compact
         if let created { object.members["created"] = JSONValue.string(created).compact }
-        // Text in text: readers take it for Go's `[]byte`.
+        // Base64, because readers decode the field as Go's `[]byte`.
         object.members["moby.buildkit.cache.v0"] = inlineCache.map {
             JSONValue.string(Data($0).base64EncodedString()).compact
         }
         return (object.json.compact, created)
     }
 
-    /// The config of a result for which a frontend made none.
+    /// The default config for a result that has none.
     private var emptyConfig: [UInt8] {
         JSONValue([
             "architecture": platform.architecture, "os": platform.os,
@@ -89,10 +89,10 @@ struct ConfigPatch: Sendable {
         text.flatMap { try? JSONDecoder().decode(String.self, from: Data($0)) }
     }
 
-    /// Makes as many entries stand for a layer as there are layers.
+    /// Makes the number of non-empty history entries equal to the number of layers.
     ///
-    /// Too many: instructions that changed no file left no layer. The base image's entries are right by
-    /// themselves, so the first of the others lose theirs. Too few: entries are added at the end.
+    /// Surplus entries come from instructions that changed no file. The base image's entries are consistent, so the
+    /// first entries after them are marked empty. Missing entries are appended.
     private func balance(_ history: inout [ImageConfig.History]) {
         let withLayer = history.indices.filter { history[$0].emptyLayer != true }
         if withLayer.count > layers.count {
@@ -106,7 +106,7 @@ struct ConfigPatch: Sendable {
         }
     }
 
-    /// Gives each entry a time: that of its layer, or else of the next entry that has one, or of the last before it.
+    /// Sets each missing timestamp to that of the entry's layer, else of the next entry that has one, else of the last.
     private func fillTimes(_ history: inout [ImageConfig.History]) {
         var layer = 0
         for index in history.indices where history[index].emptyLayer != true {

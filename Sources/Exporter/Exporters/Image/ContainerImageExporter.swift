@@ -9,8 +9,9 @@ internal import Registry
 struct ContainerImageExporter: Exporter {
     let type = ExporterType.image
     let stepName = "exporting to image"
-    /// `unpack`, `store` and `name-canonical` need an image store. They have no effect, as with buildkitd's OCI worker
-    /// (BuildKit v0.33).
+    /// `unpack`, `store` and `name-canonical` need an image store.
+    ///
+    /// They have no effect, as with buildkitd's OCI worker (BuildKit v0.33).
     let attributes = ImageWriter.attributes.union([
         "push", "push-by-digest", "registry.insecure", "unpack", "store", "name-canonical",
     ])
@@ -32,7 +33,7 @@ struct ContainerImageExporter: Exporter {
 }
 
 extension ImageWriter {
-    /// Runs the exporter `image`: assembles, pushes when the attributes say so, and returns the exporter response.
+    /// Assembles the image, pushes it if `push` is set, and returns the exporter response.
     func exportImage(_ input: ExportInput) async throws -> [String: String] {
         let image = try await assemble(input, kind: .image)
         if try input.flag("push", default: false) {

@@ -1,9 +1,9 @@
 internal import OCI
 
-/// The annotations that a build asked for, by where they go.
+/// The requested annotations, by their target in the image.
 ///
-/// Keys are `annotation[-TYPE][[PLATFORM]].KEY` in exporter attributes and result metadata, with TYPE one of
-/// `manifest` (the default), `index`, `manifest-descriptor`, `index-descriptor`.
+/// Keys are `annotation[-TYPE][[PLATFORM]].KEY` in exporter attributes and result metadata. TYPE is `manifest` (the
+/// default), `index`, `manifest-descriptor` or `index-descriptor`.
 struct ImageAnnotations: Sendable {
     enum Place: String, Sendable {
         case manifest
@@ -21,7 +21,7 @@ struct ImageAnnotations: Sendable {
 
     private var entries: [Entry] = []
 
-    /// Later sources win: metadata of the frontend, then attributes of the client.
+    /// Parses the annotations; the client's attributes override the frontend's metadata.
     init(_ input: ExportInput) throws(ExportError) {
         for (name, value) in input.metadata.sorted(by: { $0.key < $1.key }) where name.hasPrefix("annotation") {
             try add(name, String(decoding: value, as: UTF8.self))
@@ -31,7 +31,7 @@ struct ImageAnnotations: Sendable {
         }
     }
 
-    /// The annotations of one place; those for a platform win over those for all.
+    /// Returns the annotations of one target; platform-specific values override general ones.
     func annotations(_ place: Place, for platform: Platform? = nil) -> [String: String] {
         var result: [String: String] = [:]
         for entry in entries where entry.place == place && entry.platform == nil { result[entry.key] = entry.value }
@@ -42,7 +42,7 @@ struct ImageAnnotations: Sendable {
         return result
     }
 
-    /// Refuses annotations that have no place in the image.
+    /// Throws if an annotation's target does not exist in the image.
     func check(_ input: ExportInput, usesOCITypes: Bool, hasIndex: Bool) throws(ExportError) {
         let platforms = Set(input.items.map(\.platform.description))
         for entry in entries {
@@ -79,7 +79,7 @@ struct ImageAnnotations: Sendable {
         entries.append(Entry(place: place, platform: platform, key: key, value: value))
     }
 
-    /// The dot after the head; dots inside the brackets of a platform don't count.
+    /// Finds the dot before the key, ignoring dots inside the brackets of a platform.
     private static func keyStart(_ text: Substring) -> Substring.Index? {
         guard let dot = text.firstIndex(of: "."), let open = text.firstIndex(of: "["), open < dot,
             let close = text.firstIndex(of: "]")

@@ -4,21 +4,22 @@ package import ContentStore
 package import OCI
 package import Registry
 
-/// Layers as blobs without an image, for caches.
+/// Layer blobs without an image, for remote caches.
 extension ImageWriter {
-    /// A layer's blob and where it can be had.
+    /// A layer's blob, with the registries that have it.
     package struct Blob: Sendable {
         package let descriptor: Descriptor
         /// Digest of the uncompressed bytes.
         package let diffID: Digest
-        /// RFC 3339 time at which the layer was made.
+        /// The layer's creation time in RFC 3339 format.
         package let created: String
         fileprivate let origins: [BlobOrigin]
     }
 
-    /// The blobs of a tree, the lowest first; those of images keep their registry's bytes, which need not be here.
+    /// Returns the blobs of a chain, lowest first.
     ///
-    /// With `isForced` those of images are packed anew when their compression is another.
+    /// Layers of pulled images keep their original blobs, which need not be on this node. With `isForced`, they are
+    /// recompressed if their compression differs.
     package func blobs(
         of chain: LayerChain, compression: LayerCompression, isForced: Bool
     ) async throws -> [Blob] {
@@ -30,13 +31,13 @@ extension ImageWriter {
         }
     }
 
-    /// The bytes of a blob, fetched if they are not here.
+    /// Opens a blob, and fetches it first if it is missing.
     package func source(of blob: Blob) async throws -> BlobSource {
         try await require(blob.descriptor, origins: blob.origins)
         return try storedSource(of: blob.descriptor.digest)
     }
 
-    /// The bytes of a blob that `provider` has, by way of this node's disk.
+    /// Opens a blob of `provider`, and downloads it to the content store first if it is missing.
     package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> BlobSource {
         if try await !content.hasIntact(blob.digest) {
             try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)

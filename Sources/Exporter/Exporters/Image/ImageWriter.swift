@@ -10,10 +10,10 @@ internal import Snapshots
 internal import Synchronization
 internal import Telemetry
 
-/// Makes images of results, on the node that holds their layers (exporters `image`, `oci` and `docker`).
+/// Assembles images on a node that holds their layers, for the `image`, `oci` and `docker` exporters.
 ///
-/// The same input gives the same digests on every node: times come from the layers, archives are canonical,
-/// compression is deterministic and base layers keep their bytes.
+/// The same input produces the same digests on every node: timestamps come from the layers, archives are canonical,
+/// compression is deterministic, and base layers keep their blobs.
 package struct ImageWriter: Sendable {
     /// The attributes that all image exporters support.
     static let attributes: Set = [
@@ -30,10 +30,10 @@ package struct ImageWriter: Sendable {
 
     var content: ContentStore { loader.content }
 
-    /// Makes an exporter for one client.
+    /// Creates a writer for one client.
     ///
-    /// `credentials` are the client's, for pushes and for base layers that only their registry has. `blobFetcher` is
-    /// asked first for a base layer's blob that is not here.
+    /// The client's `credentials` are used for pushes and to pull missing base layers. `blobFetcher` is tried before
+    /// the registry.
     package init(
         loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
         blobFetcher: BlobFetcher? = nil,
@@ -46,9 +46,9 @@ package struct ImageWriter: Sendable {
         self.progress = progress
     }
 
-    /// Packs layers and writes configs, manifests and index into the content store.
+    /// Packs the layers and writes the configs, manifests and index to the content store.
     ///
-    /// Blobs of base layers may still be missing afterwards; writing the image fetches them.
+    /// Blobs of base layers may still be missing afterwards; they are fetched when the image is pushed or sent.
     func assemble(_ input: ExportInput, kind: ExporterType) async throws -> AssembledImage {
         guard !input.items.isEmpty else { throw ExportError.unsupported("there is no result to export as an image") }
         guard kind != .docker || !input.isMultiPlatform else {
@@ -155,7 +155,7 @@ package struct ImageWriter: Sendable {
 
     private static func nonEmpty(_ values: [String: String]) -> [String: String]? { values.isEmpty ? nil : values }
 
-    /// Ensures that the content store has a verified copy of a blob: from a peer, or from a registry that it came from.
+    /// Ensures that the content store has a verified copy of a blob, fetching it from a peer or one of its `origins`.
     func require(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
         if verified.digests.withLock({ $0.contains(blob.digest) }), content.contains(blob.digest) { return }
         if try await !content.hasIntact(blob.digest) { try await fetch(blob, origins: origins) }
@@ -181,7 +181,7 @@ package struct ImageWriter: Sendable {
         throw failure ?? ExportError.missingBlob(blob.digest)
     }
 
-    /// Ties the statements of a platform to its image; nil when there are none.
+    /// Writes the attestation manifest of a platform; returns nil if it has no statements.
     private func attest(
         _ part: AssembledImage.Part, _ item: ExportInput.Item, of input: ExportInput, names: [Reference]
     ) async throws -> AssembledImage.Attested? {
@@ -218,7 +218,7 @@ package struct ImageWriter: Sendable {
     }
 }
 
-/// The blobs that one export has verified, so that it reads none of them twice for that.
+/// The blobs that an export has verified, so that none is verified twice.
 private final class VerifiedBlobs: Sendable {
     let digests = Mutex<Set<Digest>>([])
 }

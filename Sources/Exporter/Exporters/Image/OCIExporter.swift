@@ -39,7 +39,7 @@ struct OCIExporter: Exporter {
 }
 
 extension ImageWriter {
-    /// Writes the image as a tar archive in OCI layout; for `.docker` with the `manifest.json` that `docker load` reads.
+    /// Writes the image as a tar archive in OCI layout; `.docker` adds the `manifest.json` that `docker load` reads.
     func exportArchive(
         _ image: AssembledImage, kind: ExporterType, to sink: any ByteSink
     ) async throws {
@@ -57,8 +57,9 @@ extension ImageWriter {
         progress(.done("sending tarball"))
     }
 
-    /// Writes all blobs into the client's content store (`tar=false`, store `export`); the client makes the layout of
-    /// the response's descriptor.
+    /// Writes all blobs to the client's content store (`tar=false`).
+    ///
+    /// The client builds the layout from the descriptor in the response.
     func exportContent(_ image: AssembledImage, to store: any SessionContentStore) async throws {
         try await requireAll(image)
         for (blob, kind) in image.blobs {
@@ -70,9 +71,9 @@ extension ImageWriter {
         }
     }
 
-    /// Verifies the image's blobs and fetches those that are missing or damaged, before the first byte goes to the client.
+    /// Verifies the image's blobs and fetches those that are missing or damaged, before anything is sent to the client.
     ///
-    /// - Throws: `ExportError.missingBlob` when no peer and no registry has one; `assemble` packs its layer again.
+    /// - Throws: `ExportError.missingBlob` if no peer or registry has a blob; `assemble` then packs its layer again.
     func requireAll(_ image: AssembledImage) async throws {
         let origins = image.origins
         _ = try await ImageLoader.parallel(image.blobs.map(\.descriptor)) { blob in

@@ -43,7 +43,7 @@ final class EStargzWriter {
         gzip = GzipWriter(level: level)
     }
 
-    /// Announces the member whose header was just written; its content is written next.
+    /// Starts the tar entry whose header was just written; its content follows.
     func begin(_ entry: TarEntry) {
         if entry.kind == .file, entry.size > 0 { file = File(entry: entry) } else { list(Self.fields(of: entry)) }
     }
@@ -129,7 +129,7 @@ final class EStargzWriter {
         entries += JSONValue.object(fields.members.filter { $0.value != .integer(0) }).compact
     }
 
-    /// The fields of a member's entry, the name first.
+    /// Returns the TOC fields of a tar entry, the name first.
     private static func fields(of entry: TarEntry, digest: Digest = Digest.of([])) -> JSONValue {
         func text(_ bytes: [UInt8]) -> String { String(decoding: bytes, as: UTF8.self) }
         let type =

@@ -3,18 +3,21 @@ internal import CZlib
 internal import Glibc
 internal import Tasks
 
-/// Writes one gzip member (RFC 1952) without name and time, and compresses its sections on several threads.
+/// Writes one gzip member (RFC 1952) without name and time, compressing its sections on several threads.
 ///
-/// The bytes depend on the input, the level and libdeflate's version, but not on the processors or on how the input is
-/// cut into pieces. Several members would be less work, but some readers of archives stop behind the first one.
+/// The output depends on the input, the level and libdeflate's version, but not on the CPUs or on how the input is
+/// split. Multiple members would be simpler, but some archive readers stop after the first.
 final class GzipWriter {
-    /// Bytes of input in a section; no match leads out of a section, which costs less than 1 % at this size.
+    /// The input bytes per section.
+    ///
+    /// Matches cannot cross sections, which costs less than 1 % at this size.
     static let sectionBytes = 1 << 20
-    /// Sections that are under way at once; one thread that reads and hashes the input feeds no more than eight.
+    /// The maximum number of sections in flight; one thread that reads and hashes the input cannot feed more than
+    /// eight.
     private static let sectionsMax = min(8, max(1, sysconf(CInt(_SC_NPROCESSORS_ONLN))))
 
     private let level: Int
-    /// Empty once it is written: deflate, no flags, no time, Unix.
+    /// The gzip header (deflate, no flags, no time, Unix); empty once it is written.
     private var head: [UInt8] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3]
     private var open: [UInt8] = []
     private var sections: [BlockingThread.Pending<Result<[UInt8], ExportError>>] = []
@@ -28,13 +31,13 @@ final class GzipWriter {
         for section in sections { _ = section.wait() }
     }
 
-    /// Adds bytes; `output` gets whatever is ready.
+    /// Adds bytes, and passes finished output to `output`.
     func write(_ bytes: UnsafeRawBufferPointer, _ output: (UnsafeRawBufferPointer) throws -> Void) throws {
         checksum = libdeflate_crc32(checksum, bytes.baseAddress, bytes.count)
         count &+= UInt32(truncatingIfNeeded: bytes.count)
         var rest = bytes
         while !rest.isEmpty {
-            // Only now that more follows is a full section known not to be the last one.
+            // A full section is known not to be the last only when more input follows.
             if open.count == Self.sectionBytes {
                 try pass(leaving: Self.sectionsMax - 1, output)
                 sections.append(
@@ -58,7 +61,7 @@ final class GzipWriter {
         try last.withUnsafeBytes(output)
     }
 
-    /// Waits for the oldest sections and gives them to `output`.
+    /// Waits for the oldest sections and passes them to `output`.
     private func pass(leaving: Int, _ output: (UnsafeRawBufferPointer) throws -> Void) throws {
         if !head.isEmpty { try head.withUnsafeBytes(output) }
         head = []
@@ -66,12 +69,12 @@ final class GzipWriter {
     }
 }
 
-/// Compresses one section of a deflate stream (RFC 1951) by itself, so that sections can be made at once and put in a row.
+/// Compresses one section of a deflate stream (RFC 1951) independently, so that sections can run in parallel.
 ///
-/// libdeflate gives equal bytes on every processor, but ends each output as a whole stream. So zlib's decoder finds the
-/// last block of a section, which loses its mark as the last one, and an empty stored block fills the last byte up.
+/// libdeflate's output is identical on every CPU, but always ends the stream. To concatenate sections, zlib's decoder
+/// locates the last block, its final bit is cleared, and an empty stored block pads to a byte boundary.
 enum DeflateSection {
-    /// The section of `plain`; `level` is 0 to 9, as for gzip.
+    /// Compresses `plain`; `level` is 0 to 9, as for gzip.
     static func make(_ plain: [UInt8], level: Int, isLast: Bool) throws(ExportError) -> [UInt8] {
         guard let compressor = libdeflate_alloc_compressor(CInt(level)) else {
             throw .compression("libdeflate is out of memory")
@@ -89,16 +92,16 @@ enum DeflateSection {
         section[block.lowerBound / 8] &= ~(1 << UInt8(block.lowerBound % 8))
         let unused = section.count * 8 - block.upperBound
         section[section.count - 1] &= 0xff >> UInt8(unused)
-        // The head of a stored block that is not the last one is three zero bits.
+        // The header of a non-final stored block is three zero bits.
         if unused < 3 { section.append(0) }
         section += emptyBlock
         return section
     }
 
-    /// The length of a stored block without bytes, and its complement.
+    /// The length of an empty stored block, and its complement.
     private static let emptyBlock: [UInt8] = [0, 0, 0xff, 0xff]
 
-    /// The bits of a whole stream's last block; nil unless the stream holds `plainBytes` bytes.
+    /// Returns the bit range of a stream's last block; nil unless the stream decodes to `plainBytes` bytes.
     private static func lastBlock(of bytes: UnsafeMutableRawBufferPointer, plainBytes: Int) -> Range<Int>? {
         let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
         stream.initialize(to: z_stream())
@@ -107,7 +110,7 @@ enum DeflateSection {
             stream.deallocate()
             scratch.deallocate()
         }
-        // -15: no frame, the largest window (zlib.h, inflateInit2).
+        // -15: raw deflate with the largest window (zlib.h, inflateInit2).
         guard inflateInit2_(stream, -15, ZLIB_VERSION, CInt(MemoryLayout<z_stream>.size)) == Z_OK else { return nil }
         defer { inflateEnd(stream) }
         stream.pointee.next_in = bytes.bindMemory(to: UInt8.self).baseAddress
@@ -116,7 +119,7 @@ enum DeflateSection {
         while true {
             (stream.pointee.next_out, stream.pointee.avail_out) = (scratch.baseAddress, UInt32(scratch.count))
             guard inflate(stream, Z_BLOCK) == Z_OK else { return nil }
-            // zlib.h, inflate: 128 at the end of a block, 64 in the last block, and the bits that are read but not used.
+            // zlib.h, inflate: 128 at the end of a block, plus 64 in the last block, plus the number of unused bits.
             let state = Int(stream.pointee.data_type)
             guard state & 128 != 0 else { continue }
             let end = Int(stream.pointee.total_in) * 8 - state & 63

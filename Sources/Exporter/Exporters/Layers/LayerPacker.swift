@@ -7,33 +7,33 @@ internal import Snapshots
 internal import Tasks
 internal import Transfer
 
-/// Turns layers into blobs: the bytes they came as, or a deterministic archive of their own.
+/// Converts layers to blobs: the original blob of a pulled layer, or a deterministic archive.
 struct LayerPacker: Sendable {
-    /// A layer as an image refers to it.
+    /// A layer as an image manifest refers to it.
     struct Packed: Sendable {
         var blob: Descriptor
         var diffID: Digest
-        /// Registries that have the blob already.
+        /// The registries that already have the blob.
         var origins: [BlobOrigin]
-        /// RFC 3339 time at which it was made.
+        /// The creation time in RFC 3339 format.
         var created: String
     }
 
-    /// How manifests say that a layer's files are no newer than a time (util/converter of BuildKit v0.33).
+    /// The annotation of layers whose timestamps were clamped to an epoch (util/converter in BuildKit v0.33).
     static let epochAnnotation = "buildkit/rewritten-timestamp"
 
     let loader: ImageLoader
     let compression: LayerCompression
-    /// Pack base layers anew when they are compressed otherwise.
+    /// Whether base layers with another compression are recompressed (`force-compression`).
     let isForced: Bool
     let usesOCITypes: Bool
-    /// Whether layers that registries may not distribute stay so, with the places where they can be had.
+    /// Whether non-distributable layers keep their media type and URLs (`prefer-nondist-layers`).
     var keepsForeignLayers = false
 
-    /// The blobs of a tree; layers of the base image keep their registry's bytes, which need not be here.
+    /// Returns the blobs of a chain; base layers keep their original blobs, which need not be on this node.
     ///
-    /// With an `epoch` no file of the other layers is newer than that, in seconds since 1970. `base` are the diff ids of
-    /// the base image.
+    /// `epoch`, in Unix seconds, clamps the file timestamps of all other layers. `base` lists the diff ids of the base
+    /// image.
     func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [Packed] {
         let baseCount = zip(chain.layers, base).prefix { $0.diffID == $1 }.count
         let packed = try await ImageLoader.parallel(Array(chain.layers.indices)) { index in
@@ -45,7 +45,7 @@ struct LayerPacker: Sendable {
 
     private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> Packed {
         if epoch == nil, let blob = layer.blob, let diffID = layer.diffID, isKept(blob),
-            // Blobs of caches without a registry may be gone by now.
+            // A blob from a remote cache without a registry may have been evicted.
             loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
         {
             return Packed(
@@ -96,7 +96,7 @@ struct LayerPacker: Sendable {
         return LayerBlobIndex.Packed(diffID: diffID, blob: blob)
     }
 
-    /// The blob without what is only known here, typed as the other parts of the image.
+    /// Removes internal annotations and converts the media type to the image's family, OCI or Docker.
     private func normalized(_ blob: Descriptor) -> Descriptor {
         let type: String
         switch LayerCompression.algorithm(ofMediaType: blob.mediaType) {
@@ -116,8 +116,9 @@ struct LayerPacker: Sendable {
             mediaType: type, digest: blob.digest, size: blob.size, annotations: annotations.isEmpty ? nil : annotations)
     }
 
-    /// When the layer was made: the time of its step, which travels with it; else that of its newest file, which follows
-    /// from the layer's name, so that every node writes the same config.
+    /// Returns a layer's creation time, which is the same on every node.
+    ///
+    /// It is the time of the layer's step if that is recorded, and otherwise the time of its newest file.
     private func created(_ layer: LayerDescriptor) throws -> String {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         var newest = FileTime()

@@ -1,10 +1,10 @@
 package import ContentStore
 internal import CZstd
 
-/// Compresses a byte stream in pieces; equal bytes in give equal bytes out, on every node.
+/// Compresses a byte stream deterministically.
 ///
-/// Neither gzip headers nor zstd frames carry a name or a time. The result depends
-/// on the library's version only.
+/// Neither gzip headers nor zstd frames contain a name or a time, so the output depends only on the input and the
+/// library's version.
 struct StreamCompressor: ~Copyable {
     private static let outBytes = 128 << 10
 
@@ -27,7 +27,7 @@ struct StreamCompressor: ~Copyable {
         if case .zstd(let context) = state { ZSTD_freeCCtx(context) }
     }
 
-    /// Adds bytes; `output` gets whatever is ready.
+    /// Adds bytes, and passes finished output to `output`.
     mutating func write(
         _ bytes: UnsafeRawBufferPointer, _ output: (UnsafeRawBufferPointer) throws -> Void
     ) throws {
@@ -86,7 +86,7 @@ struct StreamCompressor: ~Copyable {
 }
 
 extension LayerCompression {
-    /// Reads the exporter attributes; gzip unless they say otherwise.
+    /// Parses the exporter attributes `compression` (default: gzip) and `compression-level`.
     package init(attributes: [String: String]) throws(ExportError) {
         let name = attributes["compression"] ?? "gzip"
         guard let algorithm = Algorithm(rawValue: name) else {

@@ -11,7 +11,7 @@ internal import OCI
 internal import Snapshots
 internal import Solver
 
-/// Runs a build's exporters over its result.
+/// Runs a build's exporters on its result.
 struct Export: Sendable {
     /// Disk space that an export leaves free for records, logs and build contexts.
     private static let reserveBytes: UInt64 = 64 << 20
@@ -19,7 +19,7 @@ struct Export: Sendable {
     let build: Build
     let node: Coordinator
 
-    /// - Returns: the exporter response: the keys that clients read.
+    /// Returns the exporter response for the client.
     func run(_ result: BuildResult) async throws -> [String: String] {
         var exporters = build.request.exporters
         let asksSession = build.request.asksSessionForExporters
@@ -35,9 +35,9 @@ struct Export: Sendable {
         var trees = exporters.isEmpty ? [] : try await build.trees(of: result)
         let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
         for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
-            // The exporter before this one may have found damage, and had the result built again.
+            // The previous exporter may have found corrupt data and rebuilt the result.
             if index > 0 { trees = try await build.trees(of: result) }
-            // What fetches the trees counts itself.
+            // Transfers made while solving the trees are counted with their steps.
             let (keys, moved) = try await TransferTally.counting { [trees] in
                 try await export(exporter, index: index, trees, result)
             }
@@ -49,7 +49,7 @@ struct Export: Sendable {
         return response
     }
 
-    /// What the client wants once it can look at the result.
+    /// Asks the client's session for additional exporters, now that it can inspect the result.
     private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
         return try await session().findExporters(metadata: result.metadata, references: references).map {
@@ -131,9 +131,7 @@ struct Export: Sendable {
         return try await node.exports.runner.run(local, progress: progress)
     }
 
-    /// Has the first holder export that can.
-    ///
-    /// - Returns: the exporter response; nil when none of them did it.
+    /// Tries each holder in turn; returns the exporter response, or nil if none completed the export.
     private func export(
         _ request: ExportRunner.Request, of trees: [Build.Tree], by holders: [PeerID],
         _ progress: @escaping OperationContext.Progress
@@ -150,7 +148,7 @@ struct Export: Sendable {
                 node.logger.warning(
                     "export at a holder failed",
                     metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
-                // The holder may have found damage, and revoked the result that the next one would export.
+                // The holder may have found corrupt data and revoked the result that the next holder would export.
                 if error is VertexFailure { try await build.checkCurrent(trees) }
             }
         }
@@ -168,7 +166,7 @@ struct Export: Sendable {
 
     private func attributes(of exporter: ExporterRequest) -> [String: String] {
         var attributes = exporter.attributes
-        // An empty one says that there is none, whatever the frontend found; words are for the frontend.
+        // An empty value disables the epoch, whatever the frontend found; non-numeric values are for the frontend.
         if attributes["source-date-epoch"] == nil,
             let epoch = build.request.attributes["build-arg:SOURCE_DATE_EPOCH"], epoch.isEmpty || Int64(epoch) != nil
         {
@@ -177,7 +175,7 @@ struct Export: Sendable {
         return attributes
     }
 
-    /// The trees in the order that the result gives its platforms.
+    /// Orders the trees by the result's platform list.
     private static func items(_ trees: [Build.Tree], _ result: BuildResult) throws -> [ExportRunner.Item] {
         let platforms = try ResultPlatforms(result.metadata).entries
         guard result.isMultiPlatform || platforms.count == 1 else {
@@ -194,14 +192,14 @@ struct Export: Sendable {
         }
     }
 
-    /// Refuses a result whose platforms make no sense, and warns of one that was not asked for.
+    /// Rejects a result with invalid platforms, and warns if they differ from the requested ones.
     private func checkPlatforms(of result: BuildResult) throws {
         if case .none = result.references, result.metadata["refs.platforms"] == nil { return }
         if result.isMultiPlatform, result.metadata["refs.platforms"] == nil {
             throw BuildError("unable to export multiple refs, missing platforms mapping")
         }
         let platforms = try ResultPlatforms(result.metadata)
-        // The answer to a question about the build is for no platform.
+        // The result of a subrequest, such as an outline, has no platform.
         guard build.request.attributes["requestid"] == nil else { return }
         let standard = node.platforms.first?.description
         let mismatch = platforms.mismatch(
@@ -216,11 +214,12 @@ struct Export: Sendable {
         return session
     }
 
-    /// Refuses exporters that the release did not have, and says what else is not as it was.
+    /// Rejects exporter options that the requested BuildKit release lacked, and warns of behaviour that is not
+    /// emulated.
     private func checkCompatibility(of exporters: [ExporterRequest]) throws(BuildError) {
         let version = build.request.compatibility
         try version.check(exporters)
-        // It let everybody write the files of repositories.
+        // That release made the files of git repositories world-writable.
         guard version == .release0_13, build.graphs.values.contains(where: \.hasRepositories) else { return }
         build.progress.warn(
             "reading the compatibility-version",
@@ -228,7 +227,7 @@ struct Export: Sendable {
                 + "if the image digest matters, set their modes with COPY --chmod")
     }
 
-    /// The exporter with the release's defaults.
+    /// Applies the defaults of the requested BuildKit release to an exporter.
     private func compatible(_ exporter: ExporterRequest, for result: BuildResult) -> ExporterRequest {
         let hasAttestations = result.attestations.values.contains { !$0.isEmpty }
         return ExporterRequest(

@@ -1,8 +1,8 @@
 internal import Foundation
 
-/// The file name that a `Content-Disposition` header proposes (RFC 6266).
+/// Parses the file name of a `Content-Disposition` header (RFC 6266).
 enum ContentDisposition {
-    /// The parameter `filename*`, else `filename`; nil when there is neither.
+    /// Returns the parameter `filename*`, else `filename`, else nil.
     static func filename(_ header: String) -> String? {
         var parameters: [String: String] = [:]
         var rest = header.drop { $0 != ";" }
@@ -17,7 +17,7 @@ enum ContentDisposition {
         return parameters["filename*"].flatMap(decoded) ?? parameters["filename"]
     }
 
-    /// Takes a word or a quoted text from the beginning.
+    /// Consumes a token or a quoted string.
     private static func value(_ rest: inout Substring) -> String {
         rest = rest.drop { $0 == " " || $0 == "\t" }
         guard rest.first == "\"" else {
@@ -28,14 +28,14 @@ enum ContentDisposition {
         rest.removeFirst()
         var value = ""
         while let character = rest.popFirst(), character != "\"" {
-            // Some servers write `C:\file` and mean it.
+            // Some servers send `C:\file` with a literal backslash.
             let isEscape = character == "\\" && (rest.first == "\"" || rest.first == "\\")
             value.append(isEscape ? rest.removeFirst() : character)
         }
         return value
     }
 
-    /// The text of `UTF-8'en'na%C3%AFve` (RFC 8187 §3.2); nil for other character sets.
+    /// Decodes a value such as `UTF-8'en'na%C3%AFve` (RFC 8187 §3.2); returns nil for other character sets.
     private static func decoded(_ text: String) -> String? {
         let parts = text.split(separator: "'", maxSplits: 2, omittingEmptySubsequences: false)
         guard parts.count == 3, ["utf-8", "us-ascii"].contains(parts[0].lowercased()) else { return nil }

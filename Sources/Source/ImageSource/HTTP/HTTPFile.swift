@@ -2,7 +2,7 @@ internal import Foundation
 package import OCI
 internal import Signatures
 
-/// Attributes of an http source, as a definition gives them.
+/// The parsed attributes of an HTTP source.
 package struct HTTPAttributes: Sendable, Hashable {
     package var checksum: Digest?
     package var filename: String?
@@ -12,17 +12,19 @@ package struct HTTPAttributes: Sendable, Hashable {
     package var gid: UInt32
     /// Name of the secret that holds the `Authorization` header.
     package var authHeaderSecret: String?
-    /// `Accept` and `User-Agent`, by their names in small letters.
+    /// The `Accept` and `User-Agent` headers, by lower-case name.
     package var headers: [String: String]
     /// The signature that the file must have.
     var signature: DetachedSignature?
 
-    /// Permission bits of a downloaded file, unless `http.perm` says otherwise.
+    /// The default permission bits, which `http.perm` overrides.
     private static let defaultMode: UInt32 = 0o600
     /// Headers that a definition may set.
     private static let ownHeaders: Set<String> = ["accept", "user-agent"]
 
-    /// Reads `http.*` attributes; other headers than the allowed ones are left out, as in BuildKit.
+    /// Parses the `http.*` attributes.
+    ///
+    /// Headers that are not allowed are ignored, as in BuildKit.
     package init(attributes: [String: String]) throws(HTTPSourceError) {
         if let text = attributes["http.checksum"] {
             guard let digest = Digest(text) else {
@@ -48,7 +50,7 @@ package struct HTTPAttributes: Sendable, Hashable {
         }
     }
 
-    /// A number as Go writes them: `0644` is octal, `0x1A4` hexadecimal, `420` decimal; 0 when there is none.
+    /// Parses a number in Go syntax (`0644`, `0x1A4` or `420`); returns 0 if the attribute is not set.
     private static func number(
         _ name: String, in attributes: [String: String]
     ) throws(HTTPSourceError) -> UInt32 {
@@ -66,14 +68,14 @@ package struct HTTPAttributes: Sendable, Hashable {
     }
 }
 
-/// A downloaded file: its bytes in the content store, and how it lies in the tree.
+/// A downloaded file: its blob in the content store, and its metadata in the snapshot.
 package struct HTTPFile: Sendable, Hashable {
     package var digest: Digest
     package var filename: String
     package var mode: UInt32
     package var uid: UInt32
     package var gid: UInt32
-    /// Seconds since 1970 of the server's `Last-Modified`; a file without one is of 1970.
+    /// The server's `Last-Modified` time in Unix seconds; without one, the file's time is 0.
     package var modified: Int64?
 
     package init(
@@ -87,7 +89,7 @@ package struct HTTPFile: Sendable, Hashable {
         self.modified = modified
     }
 
-    /// The file's name: the attribute, else Content-Disposition, else the last element of the path.
+    /// Chooses the file name: the attribute, else `Content-Disposition`, else the last element of the URL's path.
     package static func name(attribute: String?, disposition: String?, url: String) -> String {
         if let attribute, !attribute.isEmpty { return plainName(attribute) }
         if let name = disposition.flatMap(ContentDisposition.filename), !name.isEmpty, !name.hasSuffix("/") {
@@ -96,7 +98,7 @@ package struct HTTPFile: Sendable, Hashable {
         return plainName(URLComponents(string: url)?.path ?? "")
     }
 
-    /// The last element of a path; `download` when it cannot name a file.
+    /// Returns the last element of a path, or `download` if that is not a valid file name.
     private static func plainName(_ path: String) -> String {
         let path = path.trimmingCharacters(in: .whitespacesAndNewlines)
         let last = path.split(separator: "/").last.map(String.init) ?? ""
@@ -107,9 +109,9 @@ package struct HTTPFile: Sendable, Hashable {
     }
 }
 
-/// The OpenPGP signature that a download must have (`http.sig.signature`), and the keys it may be made with.
+/// The required OpenPGP signature of a download (`http.sig.signature`), and the accepted keys.
 extension DetachedSignature {
-    /// Reads the attributes; nil when there are none.
+    /// Parses the attributes; returns nil if none is set.
     init?(attributes: [String: String]) throws(HTTPSourceError) {
         let (keys, signature) = (attributes["http.sig.pubkey"], attributes["http.sig.signature"])
         guard keys != nil || signature != nil else { return nil }
@@ -123,9 +125,9 @@ extension DetachedSignature {
         self = read
     }
 
-    /// Checks the file at `path`; `url` is for messages.
+    /// Verifies the file at `path`; `url` is for messages.
     ///
-    /// - Throws: `HTTPSourceError.signature` with the verifier's own words.
+    /// - Throws: `HTTPSourceError.signature` with the verifier's message.
     func verify(_ path: String, url: String) async throws {
         do { try await verify(file: path) } catch let failure as DetachedSignature.Failure {
             throw HTTPSourceError.signature(url, failure.description)

@@ -8,9 +8,9 @@ package import Snapshots
 internal import Synchronization
 internal import Tasks
 
-/// Files of the web (`http://`, `https://`): downloaded once, then only asked whether they changed.
+/// The HTTP source (`http://`, `https://`): downloads a file once, and revalidates it in later builds.
 package final class HTTPSource: Sendable {
-    /// Some servers let only known builders in, or log them: clients of BuildKit look for its name.
+    /// Some servers allow or log builders by user agent, and BuildKit's clients look for its name.
     private static let userAgent = "peerbuild (like buildkit/v0)"
 
     private let client: HTTPClient
@@ -18,10 +18,11 @@ package final class HTTPSource: Sendable {
     private let content: ContentStore
     private let snapshots: SnapshotStore
     private let cache: HTTPSourceCache
-    /// What addresses gave: the same for the rest of a session.
+    /// Resolved URLs, which stay fixed for the rest of a session.
     private let sessionCache = Mutex(SessionMemory<Digest, HTTPSourceCache.Entry>())
 
-    /// Makes a source that keeps validators of past downloads in `cacheDirectory`, which is made when needed.
+    /// Creates a source that stores the validators of past downloads in `cacheDirectory`, which is created if
+    /// necessary.
     package init(
         content: ContentStore, snapshots: SnapshotStore, cacheDirectory: String, limits: HTTPLimits = HTTPLimits()
     ) throws {
@@ -34,9 +35,9 @@ package final class HTTPSource: Sendable {
 
     package func shutdown() { client.shutdown() }
 
-    /// What a definition gets to know of the file before it is built.
+    /// Returns a file's metadata for a frontend, before the source is built.
     ///
-    /// A checksum is believed until then, and nobody is asked; the time of such a file is not known.
+    /// If a checksum is given, it is trusted and no request is sent; the modification time is then unknown.
     package func preview(
         _ url: String, attributes: HTTPAttributes, context: OperationContext
     ) async throws -> HTTPFile {
@@ -46,11 +47,10 @@ package final class HTTPSource: Sendable {
         return HTTPSourceCache.Entry(digest: checksum).file(url: url, attributes: attributes)
     }
 
-    /// What the address gives now.
+    /// Resolves a URL to its current content, which is in the content store afterwards.
     ///
-    /// The bytes are in the content store afterwards. What it gave to one of `sessions` before, the context's own if
-    /// there are none, holds for all of them: a build sees one content. With a checksum, public bytes that are here
-    /// already ask nobody.
+    /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build
+    /// sees one content. No request is sent if a checksum matches a cached public download.
     package func resolve(
         _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> HTTPFile {
@@ -63,7 +63,7 @@ package final class HTTPSource: Sendable {
         } else {
             entry = try await current(url, attributes, context)
         }
-        // A file behind a login is for the client that has it: another asks the server itself.
+        // An authenticated download is only for its own client; other clients must query the server themselves.
         if entry.isPublic == true || sessions.count == 1 {
             sessionCache.withLock { sessionCache in for session in sessions { sessionCache[session, requestKey] = entry } }
         }
@@ -76,7 +76,7 @@ package final class HTTPSource: Sendable {
         return entry.file(url: url, attributes: attributes)
     }
 
-    /// Hashes a file whose bytes are in the content store, as a signature of it was made.
+    /// Hashes a downloaded file in the way that its signature requires.
     package func hash(of file: HTTPFile, as request: SuffixedHash.Request) async throws -> SuffixedHash {
         let reader = try content.reader(of: file.digest)
         return try await BlockingThread.runPooled {
@@ -89,7 +89,7 @@ package final class HTTPSource: Sendable {
         }
     }
 
-    /// A tree with one file whose bytes are in the content store.
+    /// Creates a layer that contains only the downloaded file.
     package func tree(of file: HTTPFile) async throws -> LayerChain {
         try await SingleFileLayer(content: content, snapshots: snapshots).make(file)
     }
@@ -102,13 +102,13 @@ package final class HTTPSource: Sendable {
         var known = cache.entry(for: key)
         if let digest = known?.digest, try await !content.hasIntact(digest) { known = nil }
         if let upload {
-            // The client can send it once only, and a build reads it more than once.
+            // The client can upload the content only once, but a build reads it several times.
             if let known { return known }
             let entry = HTTPSourceCache.Entry(digest: try await receive(upload, context: context))
             try cache.store(entry, for: key)
             return entry
         }
-        // Public bytes that a checksum names are the same however they are to lie in the tree.
+        // A public download that matches the checksum is reusable with any file name, mode or owner.
         for entry in [known, cache.entry(for: HTTPSourceCache.requestKey(url, attributes))].compactMap(\.self)
         where entry.isPublic == true && entry.digest == attributes.checksum {
             if try await content.hasIntact(entry.digest) { return entry }
@@ -134,14 +134,14 @@ package final class HTTPSource: Sendable {
 
     // MARK: Uploads
 
-    /// The path of what the client uploads (`http://buildkit-session/ID`): a context that came on its standard input.
+    /// Returns the path of a client upload (`http://buildkit-session/ID`), such as a context from standard input.
     private static func uploadPath(_ url: String) -> String? {
         let prefix = "http://buildkit-session/"
         return url.hasPrefix(prefix) ? "/" + url.dropFirst(prefix.count) : nil
     }
 
     private func receive(_ path: String, context: OperationContext) async throws -> Digest {
-        // Only the home node has the client itself, and it is the one that reads sources of this kind.
+        // Only the coordinator has the client's session, so uploads always run there.
         guard let session = context.session as? any ClientSession else {
             throw HTTPSourceError.clientMissing
         }
@@ -159,7 +159,8 @@ package final class HTTPSource: Sendable {
 
     // MARK: Downloads
 
-    /// The secret that the source names, or else those that carry the host's name: a token before a whole header.
+    /// Builds the `Authorization` header from the source's secret, else the host's token secret, else its header
+    /// secret.
     private func authorization(
         _ url: String, attributes: HTTPAttributes, context: OperationContext
     ) async throws -> String? {
@@ -176,9 +177,9 @@ package final class HTTPSource: Sendable {
         return try await session.secret("HTTP_AUTH_HEADER_" + host).map { String(decoding: $0, as: UTF8.self) }
     }
 
-    /// Asks for the head only: some servers send all of an unchanged file when it is asked for on a condition.
+    /// Revalidates with a HEAD request, because some servers send the whole file despite a conditional GET.
     ///
-    /// Others know no such question and hang up or say nothing: what they have, they say when they are asked for the file.
+    /// If a server drops or ignores the HEAD request, the result is false and the GET decides.
     private func isUnchanged(_ known: HTTPSourceCache.Entry, _ request: HTTPRequest) async throws -> Bool {
         guard let etag = known.etag else { return false }
         var request = request
@@ -194,7 +195,7 @@ package final class HTTPSource: Sendable {
         return (response.status == 200 || response.status == 304) && Self.opaque(current) == Self.opaque(etag)
     }
 
-    /// An entity tag without its mark of weakness, which a server may add when it compresses.
+    /// Strips the weak prefix from an ETag; a server may add it when it compresses the response.
     private static func opaque(_ tag: String) -> Substring { tag.hasPrefix("W/") ? tag.dropFirst(2) : tag[...] }
 
     private func download(

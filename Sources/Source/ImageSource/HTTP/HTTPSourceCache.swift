@@ -2,15 +2,17 @@ internal import Foundation
 internal import GoFormats
 internal import OCI
 
-/// Validators of past downloads, one file an address; losing any costs only a download.
+/// The validators of past downloads, in one file per request.
+///
+/// Losing an entry costs only a download.
 struct HTTPSourceCache: Sendable {
-    /// What a server said about a download.
+    /// The digest and response headers of a download.
     struct Entry: Sendable, Hashable, Codable {
         var digest: Digest
         var etag: String?
         var lastModified: String?
         var disposition: String?
-        /// Whether it was given to a request without a login; another build may use it unasked.
+        /// Whether the download needed no credentials, so that other builds may reuse it without a request.
         var isPublic: Bool?
 
         func file(url: String, attributes: HTTPAttributes) -> HTTPFile {
@@ -29,17 +31,16 @@ struct HTTPSourceCache: Sendable {
         self.directory = directory
     }
 
-    /// What an address is asked: entries differ by the headers and the login that were sent, since a server may answer by
-    /// them.
+    /// Hashes a request: the URL, the headers and the name of the auth secret, since the response may depend on each.
     static func requestKey(_ url: String, _ attributes: HTTPAttributes) -> Digest {
         let headers = attributes.headers.sorted { $0.key < $1.key }.map { "\n\($0.key): \($0.value)" }.joined()
         let login = attributes.authHeaderSecret.map { "\n\n" + $0 } ?? ""
         return Digest.of((url + headers + login).utf8)
     }
 
-    /// The question, by whom it is asked, and how the file lies in the tree.
+    /// Hashes a request together with the file's name, mode and owner.
     ///
-    /// As in BuildKit: a file that is wanted in another way is downloaded anew, whatever its entity tag.
+    /// As in BuildKit, a file with different metadata is downloaded again, whatever its ETag.
     static func key(_ url: String, _ attributes: HTTPAttributes) -> Digest {
         let parts = [
             requestKey(url, attributes).description, attributes.filename ?? "",

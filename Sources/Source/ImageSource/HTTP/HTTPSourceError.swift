@@ -1,23 +1,23 @@
 package import OCI
 
-/// Why a file of the web could not be had.
+/// An error of the HTTP source.
 package enum HTTPSourceError: Error, Sendable, CustomStringConvertible {
     case status(String, Int, String)
     case unreachable(String, String)
     case checksum(String, wanted: Digest, actual: Digest)
-    /// The file does not have the signature that the build demands: the address and the verifier's words.
+    /// The signature check failed: the URL and the verifier's message.
     case signature(String, String)
-    /// The client has no secret of the name that the source gives: the address and that name.
+    /// The client lacks the source's auth secret: the URL and the secret's name.
     case secretMissing(String, String)
-    /// The address is a client's upload, and no client is behind the build.
+    /// The URL is a client upload, but the build has no client session.
     case clientMissing
-    /// An attribute of the source makes no sense: its name, value and what to write.
+    /// An invalid source attribute: its name, its value and the remedy.
     case attribute(String, String, String)
 
     package var description: String {
         switch self {
         case .status(let url, let code, let phrase):
-            // Clients look for the first words.
+            // Clients match the start of the message.
             "invalid response status \(code)\(phrase.isEmpty ? "" : " (" + phrase + ")") for \(url)"
                 + (code == 401 || code == 403 ? "; pass credentials for this host in the secret HTTP_AUTH_HEADER_HOST" : "")
         case .unreachable(let url, let why):

@@ -6,7 +6,7 @@ internal import OCI
 package import Snapshots
 internal import Tasks
 
-/// Makes a tree of one file whose bytes are a blob: the result of http sources, uploads and blob sources.
+/// Creates a layer with one file from a blob: the result of HTTP sources, uploads and blob sources.
 package struct SingleFileLayer: Sendable {
     private static let pieceBytes = 1 << 20
     private static let rootMode: mode_t = 0o755
@@ -19,7 +19,7 @@ package struct SingleFileLayer: Sendable {
         self.snapshots = snapshots
     }
 
-    /// The tree; equal files give equal trees on every node.
+    /// Creates the layer; equal files produce equal layers on every node.
     package func make(_ file: HTTPFile) async throws -> LayerChain {
         try await BlockingThread.run { try layer(file) }
     }
@@ -45,7 +45,7 @@ package struct SingleFileLayer: Sendable {
             try target.writeAll(piece, name: path)
             offset += Int64(piece.count)
         }
-        // The owner first: chown clears the setuid bit.
+        // Set the owner first: chown clears the setuid bit.
         guard fchown(target.number, file.uid, file.gid) == 0 else { throw Self.failure("fchown", path) }
         guard fchmod(target.number, mode_t(file.mode)) == 0 else { throw Self.failure("fchmod", path) }
         let time = timespec(tv_sec: Int(file.modified ?? 0), tv_nsec: 0)

@@ -8,23 +8,23 @@ package enum AttestationStorage {
     package static let statementType = "application/vnd.in-toto+json"
     package static let predicateKey = "in-toto.io/predicate-type"
 
-    /// The type of the predicate that a layer of such a manifest has.
+    /// Returns the predicate type of a layer in an attestation manifest.
     static func predicateType(of layer: Descriptor) -> String? { layer.annotations?[predicateKey] }
 
-    /// The attestation manifest of an image in its index.
+    /// Finds the attestation manifest of an image in its index.
     static func entry(about image: Digest, in index: ImageIndex) -> Descriptor? {
         index.manifests.first {
             $0.annotations?[referenceType] == type && $0.annotations?[referenceDigest] == image.description
         }
     }
 
-    /// Whether an index is of Docker's hardened images, whose attestations refer to them and are not in the index.
+    /// Whether an index belongs to a Docker Hardened Image, whose attestations are referrers instead of index entries.
     static func usesReferrers(from index: ImageIndex) -> Bool {
         index.annotations?["org.opencontainers.image.title"]?.hasPrefix("dhi/") == true
             && index.manifests.allSatisfy { $0.annotations?["com.docker.dhi.build.id"]?.isEmpty == false }
     }
 
-    /// Whether a manifest that refers to an image says how that was built.
+    /// Whether a referrer is a provenance attestation.
     static func isProvenance(_ referrer: Descriptor) -> Bool {
         referrer.artifactType == statementType
             && predicateType(of: referrer)?.hasPrefix("https://slsa.dev/provenance/") == true

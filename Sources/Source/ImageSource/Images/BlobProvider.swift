@@ -1,21 +1,23 @@
 package import OCI
 package import Registry
 
-/// Where the blobs of one image come from: a registry, the client's content store or a directory.
+/// A source of an image's blobs: a registry, a remote cache or the client's content store.
 package protocol BlobProvider: Sendable {
-    /// For messages: the image, or the layout.
+    /// The name of the image or layout, for messages.
     var name: String { get }
-    /// Annotations for the layers that come from here, so that an export knows where their blobs can be had again.
+    /// The annotations for layers from this provider, which tell an export where to fetch their blobs again.
     var layerAnnotations: [String: String] { get }
-    /// A manifest, index or config whole.
+    /// Reads a complete manifest, index or config.
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8]
-    /// A blob in pieces, in order. The caller verifies the digest.
+    /// Streams a blob in order.
     ///
-    /// - Throws: `BlobRestart` when the pieces so far are worth nothing, and another try may give the right ones.
+    /// The caller verifies the digest.
+    ///
+    /// - Throws: `BlobRestart` if the bytes so far are corrupt and another attempt may succeed.
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws
 }
 
-/// The blobs of a registry's repository.
+/// The blobs of a registry repository.
 package struct RegistryBlobs: BlobProvider {
     private let repository: Repository
 

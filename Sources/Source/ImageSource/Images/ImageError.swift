@@ -1,18 +1,18 @@
 package import OCI
 
-/// Why an image can't be used, by its name.
+/// An error while resolving or loading an image.
 package enum ImageError: Error, Sendable, CustomStringConvertible {
-    /// The reference could not be turned into a digest and a config: the reference and the cause.
+    /// The reference could not be resolved: the reference and the cause.
     case unresolved(String, String)
-    /// A manifest, index or config is malformed: the image, the blob and why.
+    /// A manifest, index or config is malformed: the image, the blob and the reason.
     case malformed(String, Digest, String)
     /// The image has no manifest for the platform.
     case noPlatform(String, Platform, offered: [Platform])
-    /// The image is not the one that the build demands (`image.checksum`).
+    /// The image's digest differs from `image.checksum`.
     case checksum(String, wanted: Digest, actual: Digest)
-    /// An attribute of the source makes no sense: its name, value and what to write.
+    /// An invalid source attribute: its name, its value and the remedy.
     case attribute(String, String, String)
-    /// The image could not be had from the source that the build names.
+    /// The image's source does not have a blob.
     case missing(String, Digest)
 
     package var description: String {

@@ -8,14 +8,14 @@ package import Snapshots
 internal import Tasks
 internal import Telemetry
 
-/// Tries to make a blob appear in the content store from elsewhere, such as a peer; true when it is there now.
+/// Tries to fetch a blob into the content store from another source, such as a peer; returns whether it succeeded.
 package typealias BlobFetcher = @Sendable (Descriptor) async throws -> Bool
 
-/// Brings images from any provider into the stores of this node: documents, blobs and layers.
+/// Loads the manifests, blobs and layers of images from any provider into this node's stores.
 package struct ImageLoader: Sendable {
-    /// Blobs of one image that are pulled and unpacked at once.
+    /// The maximum number of an image's blobs that are processed concurrently.
     package static let parallelMax = 4
-    /// Layers of one image; more than any overlay mount takes.
+    /// The maximum number of layers in an image; it exceeds the limit of overlayfs.
     static let layersMax = 1000
     static let documentBytesMax = 8 << 20
 
@@ -87,7 +87,7 @@ package struct ImageLoader: Sendable {
         return index
     }
 
-    /// Only what tells an index from a manifest.
+    /// The fields that distinguish an index from a manifest.
     private struct DocumentKind: Decodable {
         var schemaVersion: Int?
         var mediaType: String?
@@ -97,8 +97,9 @@ package struct ImageLoader: Sendable {
         struct Element: Decodable {}
     }
 
-    /// Whether a document is an index and not a manifest; one that can be read as both, or says that it is the other,
-    /// is refused: two tools would take it for two images.
+    /// Returns whether a document is an index rather than a manifest.
+    ///
+    /// Ambiguous documents are rejected, because two tools could read them as different images.
     private static func isIndex(
         _ bytes: [UInt8], _ descriptor: Descriptor, _ provider: any BlobProvider
     ) throws -> Bool {
@@ -138,7 +139,7 @@ package struct ImageLoader: Sendable {
         }
     }
 
-    /// A document from the content store, or else from `provider`, and in the content store afterwards.
+    /// Reads a document from the content store, fetching it from `provider` first if necessary.
     func document(_ descriptor: Descriptor, from provider: any BlobProvider) async throws -> [UInt8] {
         if try await content.hasIntact(descriptor.digest) {
             return try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
@@ -148,9 +149,9 @@ package struct ImageLoader: Sendable {
         return bytes
     }
 
-    /// Unpacks the layers that are not here yet and returns them all, lowest first.
+    /// Unpacks the image's missing layers and returns all of them, lowest first.
     ///
-    /// `blobFetcher` is asked for each blob before the provider.
+    /// `blobFetcher` is tried for each blob before the provider.
     func layers(
         of image: Loaded, limit: Int?, from provider: any BlobProvider, blobFetcher: BlobFetcher?,
         progress: @escaping OperationContext.Progress
@@ -167,16 +168,16 @@ package struct ImageLoader: Sendable {
             blobFetcher: blobFetcher, progress: progress)
     }
 
-    /// Unpacks the blobs that are not here yet as layers on top of each other, the lowest first.
+    /// Unpacks a list of blobs as a chain of layers, lowest first, reusing those that exist.
     ///
-    /// Each comes with the digest of its uncompressed bytes, which are verified.
+    /// Each blob is paired with its diff id, which is verified.
     package func layers(
         _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
         try Self.check(wanted.map(\.0), provider)
         let chainIDs = Self.chainIDs(wanted.map(\.1))
-        // What is here stays until all of them are: a collection may come at any time.
+        // Pin the existing layers until the chain is complete: garbage collection may run at any time.
         let found = chainIDs.map(pinned)
         var held = found.compactMap { $0?.id }
         defer { snapshots.unpin(held) }
@@ -208,14 +209,14 @@ package struct ImageLoader: Sendable {
         return chain
     }
 
-    /// Those blobs that `layers` would have to fetch.
+    /// Returns the blobs that `layers` would have to fetch.
     package func missing(_ wanted: [(Descriptor, Digest)]) -> [Descriptor] {
         zip(wanted.map(\.0), Self.chainIDs(wanted.map(\.1))).filter { blob, chainID in
             known(chainID: chainID) == nil && !content.contains(blob.digest)
         }.map(\.0)
     }
 
-    /// Names of the trees up to each layer (OCI image-spec, "Layer ChainID").
+    /// Computes the chain id of each layer (OCI image-spec, "Layer ChainID").
     static func chainIDs(_ diffIDs: [Digest]) -> [Digest] {
         var result: [Digest] = []
         for diffID in diffIDs {
@@ -231,18 +232,20 @@ package struct ImageLoader: Sendable {
         }
     }
 
-    /// The layer that was unpacked before on top of the same layers, if it is still here.
+    /// Returns the layer that was unpacked for a chain id, if it still exists.
     private func known(chainID: Digest) -> LayerDescriptor? {
         index.layer(forChainID: chainID).flatMap { snapshots.contains($0.id) ? $0 : nil }
     }
 
-    /// The same, which the caller has to unpin.
+    /// Like `known`, but pins the layer; the caller must unpin it.
     private func pinned(chainID: Digest) -> LayerDescriptor? {
         guard let layer = known(chainID: chainID), (try? snapshots.pin([layer.id])) != nil else { return nil }
         return layer
     }
 
-    /// Makes a layer of a blob that is here; one that is damaged on this disk is dropped and fetched again, once.
+    /// Unpacks a stored blob into a layer.
+    ///
+    /// A blob that is damaged on disk is deleted and fetched again, once.
     private func unpack(
         _ blob: Descriptor, _ diffID: Digest, over chain: LayerChain,
         progress: @escaping OperationContext.Progress, fetch: () async throws -> Void
@@ -274,7 +277,7 @@ package struct ImageLoader: Sendable {
             annotations: annotations.isEmpty ? nil : annotations)
     }
 
-    /// Makes the blob be in the content store.
+    /// Fetches a blob into the content store unless it is already there.
     package func fetch(
         _ blob: Descriptor, from provider: any BlobProvider, blobFetcher: BlobFetcher?,
         progress: @escaping OperationContext.Progress
@@ -288,7 +291,7 @@ package struct ImageLoader: Sendable {
         try await receive(blob, from: provider, progress: progress)
     }
 
-    /// Writes the provider's bytes of the blob into the content store, whether it is there or not.
+    /// Downloads a blob from the provider into the content store, even if it is already there.
     func receive(
         _ blob: Descriptor, from provider: any BlobProvider, progress: @escaping OperationContext.Progress
     ) async throws {
@@ -296,7 +299,7 @@ package struct ImageLoader: Sendable {
             do {
                 return try await receiveOnce(blob, from: provider, progress: progress)
             } catch is BlobRestart {
-                // The provider has one place less to ask each time.
+                // The loop ends because each restart excludes one source.
                 try Task.checkCancellation()
             }
         }
@@ -321,7 +324,7 @@ package struct ImageLoader: Sendable {
         progress(ProgressStatus(id, current: blob.size, total: blob.size, isDone: true))
     }
 
-    /// Runs `body` over all items, at most `parallelMax` at once; results come in any order.
+    /// Runs `body` for all items, at most `parallelMax` at once; the results are unordered.
     package static func parallel<Item: Sendable, Result: Sendable>(
         _ items: [Item], _ body: @escaping @Sendable (Item) async throws -> Result
     ) async throws -> [Result] {

@@ -3,19 +3,19 @@ package import OCI
 package import Interfaces
 package import Registry
 
-/// Brings blobs of registries to this node so that the registry gives each once to the whole cluster.
+/// Fetches registry blobs through the cluster, so that each blob is pulled from the registry only once.
 package protocol ImageSharing: Sendable {
-    /// Makes the blob, whatever it is, be in the content store: from a peer, or from the registry on behalf of all.
+    /// Fetches a blob into the content store, from a peer or else from the registry on behalf of the cluster.
     ///
-    /// Throws what the registry says when nobody has the blob and the registry does not give it either.
+    /// Throws the registry's error if no peer has the blob and the pull fails.
     func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws
-    /// What a registry said of the reference to a peer not long ago, for when it does not answer.
+    /// Returns a peer's recent resolution of the reference, for use while the registry is unavailable.
     ///
-    /// Only what it said to everybody, or to somebody with these logins.
+    /// Only resolutions that were anonymous or used the same credentials qualify.
     func resolutionFromPeers(of reference: Reference, to credentialHashes: Set<CredentialsHash>) async -> CachedResolution?
 }
 
-/// Where a blob comes from when no peer has it, and on whose behalf.
+/// The registry and credentials from which a blob is pulled if no peer has it.
 package struct SharedSource: Sendable {
     /// Any image of the repository.
     package var reference: Reference
@@ -34,11 +34,11 @@ package struct SharedSource: Sendable {
     }
 }
 
-/// What a reference was a while ago.
+/// An earlier resolution of a reference.
 package struct CachedResolution: Sendable, Hashable {
     package var descriptor: Descriptor
     package var age: Duration
-    /// Who resolved it, for people.
+    /// The name of the node that resolved it, for messages.
     package var node: String
 
     package init(descriptor: Descriptor, age: Duration, node: String) {
@@ -48,7 +48,7 @@ package struct CachedResolution: Sendable, Hashable {
     }
 }
 
-/// A repository's blobs by way of the cluster.
+/// A repository's blobs, fetched through the cluster.
 struct SharedBlobs: BlobProvider {
     let base: RegistryBlobs
     let source: SharedSource
@@ -59,7 +59,7 @@ struct SharedBlobs: BlobProvider {
     var layerAnnotations: [String: String] { base.layerAnnotations }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
-        // Documents are too small to be watched.
+        // Documents are too small for progress reports.
         var quiet = source
         quiet.progress = { _ in }
         try await sharing.fetchBlob(descriptor, from: quiet)

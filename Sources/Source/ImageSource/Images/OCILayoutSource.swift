@@ -3,33 +3,33 @@ package import Interfaces
 package import OCI
 internal import Synchronization
 
-/// Images of OCI layouts (`oci-layout://`): lent by the client's session, or in a directory of this node.
+/// The OCI layout source (`oci-layout://`): images from a content store of the client's session.
 package final class OCILayoutSource: Sendable {
     private let loader: ImageLoader
 
     package init(loader: ImageLoader) { self.loader = loader }
 
-    /// Makes sure that the provider has the image's root document: what is here already is for those who have it.
+    /// Verifies that the provider has the image's root document; only then may the client use the node's cached copy.
     package func verifyAccess(_ digest: Digest, in provider: any BlobProvider) async throws {
         let bytes = try await provider.document(ImageLoader.root(digest), bytesMax: ImageLoader.documentBytesMax)
         guard Digest.of(bytes) == digest else { throw ImageError.missing(provider.name, digest) }
     }
 
-    /// Brings one blob from the provider, also when it is here: it is for those who have it.
+    /// Downloads a blob from the client even if it is cached, which proves that the client has it.
     package func receive(
         _ digest: Digest, from blobs: SessionBlobs, progress: @escaping OperationContext.Progress
     ) async throws {
         try await loader.receive(try await blobs.descriptor(of: digest), from: blobs, progress: progress)
     }
 
-    /// The config of the image with that digest, for `platform`.
+    /// Returns the config of the image with this digest for `platform`.
     package func resolve(
         _ digest: Digest, platform: Platform, in provider: any BlobProvider
     ) async throws -> ResolvedImage {
         ResolvedImage(digest: digest, config: try await loader.load(ImageLoader.root(digest), for: platform, from: provider).config)
     }
 
-    /// The tree of the image with that digest.
+    /// Unpacks the image with this digest and returns its layers.
     package func fetch(
         _ digest: Digest, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
         in provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
@@ -41,9 +41,9 @@ package final class OCILayoutSource: Sendable {
             of: loaded, limit: attributes.layerLimit, from: provider, blobFetcher: blobFetcher, progress: progress)
     }
 
-    /// Fetches again the blobs of a tree that were collected while its layers stayed, as far as the provider has them.
+    /// Fetches the evicted blobs of a chain's layers again, if the provider has them.
     ///
-    /// No registry has them, so an export would pack these layers anew, and the image would get another digest.
+    /// No registry has these blobs, so an export would otherwise repack the layers and change the image's digest.
     package func restoreBlobs(
         of chain: LayerChain, from provider: any BlobProvider, progress: @escaping OperationContext.Progress
     ) async {
@@ -53,7 +53,7 @@ package final class OCILayoutSource: Sendable {
     }
 }
 
-/// The blobs that a client lends over its session (`oci:STOREID`).
+/// The blobs of a content store in the client's session (`oci:STOREID`).
 package struct SessionBlobs: BlobProvider {
     package let name: String
     private let store: any SessionContentStore
@@ -82,7 +82,7 @@ package struct SessionBlobs: BlobProvider {
                 }
             }
         } catch {
-            // The size only explains a failure: asked first, it would cost each document a round trip to the client.
+            // The size only explains a failure; requesting it first would add a round trip to every document.
             let size = try await self.descriptor(of: descriptor.digest).size
             guard size > Int64(bytesMax) else { throw error }
             throw ImageError.malformed(

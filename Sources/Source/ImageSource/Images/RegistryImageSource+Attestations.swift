@@ -4,18 +4,18 @@ package import Interfaces
 package import Registry
 
 extension RegistryImageSource {
-    /// Documents of one chain together: they go to the client in one message.
+    /// The maximum total size of a chain's documents, which are sent to the client in one message.
     private static let chainBytesMax = 12 << 20
-    /// Documents of one chain; each is a request to the registry.
+    /// The maximum number of documents in a chain; each needs a registry request.
     private static let chainDocumentsMax = 256
-    /// Artifacts that sign attestations, the better form first.
+    /// The artifact types of attestation signatures, in order of preference.
     private static let signatureTypes = [
         "application/vnd.dev.sigstore.bundle.v0.3+json", "application/vnd.dev.cosign.artifact.sig.v1+json",
     ]
 
-    /// What is attested about an image for `platform`, with the statements whose predicates are of the given types.
+    /// Returns an image's attestations for `platform`, including the statements with the given predicate types.
     ///
-    /// Nothing is attested about an image without an index: it has no place for that.
+    /// An image without an index has no attestations.
     package func attestationChain(
         of reference: Reference, platform: Platform, mode: ImageResolveMode, predicateTypes: Set<String>,
         credentials: any CredentialSource

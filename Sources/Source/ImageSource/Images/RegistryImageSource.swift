@@ -5,7 +5,7 @@ package import OCI
 package import Registry
 internal import Telemetry
 
-/// Images of registries (`docker-image://`): what a reference is, and its tree.
+/// The registry image source (`docker-image://`): resolves references and pulls images.
 package final class RegistryImageSource: Sendable {
     private let registry: RegistryClient
     let loader: ImageLoader
@@ -13,7 +13,7 @@ package final class RegistryImageSource: Sendable {
 
     private let sharing: (any ImageSharing)?
 
-    /// With `sharing` blobs come by way of the cluster.
+    /// Creates the source; with `sharing`, blobs are fetched through the cluster.
     package init(
         registry: RegistryClient, loader: ImageLoader, resolutions: ResolutionCache = ResolutionCache(),
         sharing: (any ImageSharing)? = nil
@@ -24,9 +24,9 @@ package final class RegistryImageSource: Sendable {
         self.sharing = sharing
     }
 
-    /// Turns a reference into digests and the config for `platform`.
+    /// Resolves a reference to its digest and its config for `platform`.
     ///
-    /// No layer is pulled. The registry is asked once a session, with the session's own login.
+    /// No layer is pulled. The registry is queried once per session, with that session's credentials.
     ///
     /// - Throws: `ImageError.unresolved` with the registry's reason.
     package func resolve(
@@ -43,7 +43,7 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// The digest of what a reference names, after the registry has said that the session may have it.
+    /// Resolves a reference to its digest, which also proves that the session may pull the image.
     package func digest(
         of reference: Reference, mode: ImageResolveMode = .standard, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress = { _ in }
@@ -53,17 +53,17 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// Whether `credentials` have a login for the reference's registry or one of its mirrors.
+    /// Whether there are credentials for the reference's registry or one of its mirrors.
     ///
-    /// Also true if the reference has resolved only with credentials: a client may have a token and no login.
+    /// Also true if the reference has only ever resolved with credentials, because a client may have just a token.
     package func hasCredentials(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
         if await resolutions.isPrivate(reference) { return true }
         return try await !access(reference, credentials) { _ in }.credentialHashes().isEmpty
     }
 
-    /// Brings one blob of a repository, as the session may have it, into the content store.
+    /// Fetches one blob of a repository into the content store, with the session's credentials.
     ///
-    /// A blob that the registry gave before is only asked about.
+    /// If the registry has served the blob before, only access is checked.
     package func receive(
         _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress
@@ -90,10 +90,10 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// The tree of the image for `platform`: pulls and unpacks what is not here.
+    /// Pulls and unpacks the missing layers of the image for `platform`, and returns its chain.
     ///
-    /// With `isAdmitted` the build's home node has asked the registry already, and a reference with a digest is taken
-    /// from wherever it is. `blobFetcher` is asked for each blob before the registry, so that peers can supply it.
+    /// `isAuthorized` means that the coordinator has already checked access, so a reference with a digest needs no
+    /// registry request. `blobFetcher` is tried for each blob before the registry.
     package func fetch(
         _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
         credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
@@ -124,7 +124,7 @@ package final class RegistryImageSource: Sendable {
             of: loaded, limit: attributes.layerLimit, from: access.provider, blobFetcher: fetcher, progress: progress)
     }
 
-    /// A repository and its blobs, as the owner of `credentials` may use them.
+    /// A repository and its blobs, accessed with one client's credentials.
     struct Access: Sendable {
         var repository: Repository
         var provider: any BlobProvider
@@ -133,7 +133,7 @@ package final class RegistryImageSource: Sendable {
 
         var reference: Reference { repository.reference }
 
-        /// Marks of the logins that the session has for the registry and its mirrors.
+        /// Returns the hashes of the session's credentials for the registry and its mirrors.
         func credentialHashes() async throws -> Set<CredentialsHash> {
             let all = RecordingCredentials(credentials)
             for host in repository.hosts { _ = try await all.credentials(forHost: host) }
@@ -155,7 +155,7 @@ package final class RegistryImageSource: Sendable {
         return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
     }
 
-    /// What the reference names, and a warning when that is not the registry's present word.
+    /// Resolves a reference to its root descriptor, with a warning if a stale resolution was used.
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
@@ -174,11 +174,13 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// Docker Hub's word is enough: it is nobody's own registry, and it counts manifests that are read, not those that are
-    /// asked about, against its limits.
+    /// Docker Hub is trusted without a download: no client controls it, and its rate limit counts GET but not HEAD
+    /// requests.
     private static let hub = "docker.io"
 
-    /// Takes the manifest from the registry itself, once a host: who only says that he has it may be after our copy.
+    /// Downloads a manifest once per host.
+    ///
+    /// A registry that only claims a digest could otherwise gain access to the cached image.
     private func receive(_ manifest: Digest, _ access: Access) async throws {
         let host = access.reference.host
         guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
@@ -187,14 +189,15 @@ package final class RegistryImageSource: Sendable {
         await resolutions.markServed(host, manifest)
     }
 
-    /// What the reference was lately for these logins, as the registry does not answer; its error when nobody knows.
+    /// Falls back to a recent resolution for these credentials while the registry is unavailable; rethrows `error` if
+    /// there is none.
     private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
         let reference = access.reference
         let credentialHashes = try await access.credentialHashes()
         var known = await resolutions.recent(reference, to: credentialHashes)
         if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: credentialHashes) }
         guard let known else { throw error }
-        // A digest is what it was.
+        // A reference with a digest cannot be stale.
         guard reference.digest == nil else { return (known.descriptor, nil) }
         let minutes = known.age.components.seconds / 60
         let warning =

@@ -2,26 +2,26 @@ package import OCI
 internal import Interfaces
 package import Registry
 
-/// What registries answered to whom: for the rest of a session, and for when a registry is down.
+/// Caches resolved references for the rest of a session, and as a fallback while a registry is down.
 ///
-/// An answer counts for the session that got it, and for logins that had the same answer before. Nobody else may use
-/// what is here of an image without asking its registry.
+/// An entry is valid for the session that resolved it, and for clients with the same credentials. All other clients
+/// must query the registry before they may use a cached image.
 package actor ResolutionCache {
-    /// References that are remembered; the oldest half is dropped beyond it.
+    /// The maximum number of references; beyond it, the oldest half is evicted.
     private static let countMax = 4096
-    /// Groups of logins that are remembered for a reference.
+    /// The maximum number of credential sets per reference.
     private static let credentialSetsMax = 16
-    /// An older answer to a tag is not used in place of the registry's: it may long mean something else.
+    /// The maximum age of a tag's resolution that may replace an unavailable registry.
     package static let staleTagMaxAge = Duration.seconds(24 * 3600)
 
     private struct Entry {
-        /// All logins that were shown for it; none when everybody may have it.
+        /// The credentials that were presented; empty for a public image.
         var credentialHashes: Set<CredentialsHash>
         var descriptor: Descriptor
         var at: ContinuousClock.Instant
     }
 
-    /// A manifest, and the registry host whose word on it counts.
+    /// A manifest or blob that a registry host has served.
     private struct ServedManifest: Hashable {
         var host: String
         var manifest: Digest
@@ -34,12 +34,12 @@ package actor ResolutionCache {
 
     package init() {}
 
-    /// What the registry said in this session.
+    /// Returns the resolution from this session.
     func answer(to session: (any AnyObject & Sendable)?, _ reference: Reference) -> Descriptor? {
         sessions[session, reference]
     }
 
-    /// What a registry said to somebody with no other logins than these, the latest first.
+    /// Returns the latest resolution that needed no credentials other than these.
     func known(_ reference: Reference, to credentialHashes: Set<CredentialsHash>) -> Descriptor? {
         newest(reference, credentialHashes)?.descriptor
     }
@@ -47,7 +47,7 @@ package actor ResolutionCache {
     /// Whether the reference has been resolved, but never anonymously.
     func isPrivate(_ reference: Reference) -> Bool { entries[reference] != nil && newest(reference, []) == nil }
 
-    /// What `known` returns, if it still counts in place of the registry's present word.
+    /// Like `known`, but only if the resolution is recent enough to replace an unavailable registry.
     package func recent(_ reference: Reference, to credentialHashes: Set<CredentialsHash>) -> CachedResolution? {
         guard let known = newest(reference, credentialHashes) else { return nil }
         let age = known.at.duration(to: .now)
@@ -59,7 +59,7 @@ package actor ResolutionCache {
         entries[reference]?.last { $0.credentialHashes.isSubset(of: credentialHashes) }
     }
 
-    /// Notes an answer of the registry for its tag and for its digest.
+    /// Records a resolution under both its tag and its digest.
     func set(
         _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, credentialHashes: Set<CredentialsHash>
     ) {
@@ -84,9 +84,9 @@ package actor ResolutionCache {
         order.removeFirst(Self.countMax / 2)
     }
 
-    /// Whether the host itself has given the manifest to this node before.
+    /// Whether the host itself has served the content to this node.
     ///
-    /// Without that its word on a digest proves nothing: it may never have had the content.
+    /// A host that only reports a digest may never have had the content.
     func hasServed(_ host: String, _ manifest: Digest) -> Bool { served.contains(ServedManifest(host: host, manifest: manifest)) }
 
     func markServed(_ host: String, _ manifest: Digest) {

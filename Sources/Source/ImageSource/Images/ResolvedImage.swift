@@ -1,33 +1,33 @@
 package import OCI
 
-/// What an image reference is now.
+/// The resolution of an image reference.
 package struct ResolvedImage: Sendable, Hashable {
-    /// Digest of what the reference names: an index, or a manifest.
+    /// The digest of the index or manifest that the reference names.
     package var digest: Digest
     /// The image config JSON, byte for byte.
     package var config: [UInt8]
-    /// Why this may not be what the registry would say now; nil when the registry said it, or the name is a digest.
+    /// A warning that the resolution is stale, because the registry was unavailable.
     package var warning: String?
 }
 
-/// The attribute `image.resolvemode`: whether what is known locally may answer.
+/// The attribute `image.resolvemode`, which controls the use of cached resolutions.
 package enum ImageResolveMode: String, Sendable, Hashable {
-    /// Ask the registry for tags; use what is here for digests.
+    /// Query the registry, and fall back to a recent resolution if it is unavailable.
     case standard = "default"
-    /// Always ask the registry.
+    /// Query the registry, without a fallback.
     case pull
-    /// Prefer what was resolved here before.
+    /// Prefer a cached resolution.
     case local
 
-    /// Reads the attribute; nil and unknown values are the default.
+    /// Parses the attribute; nil and unknown values select the default.
     package init(attribute: String?) { self = attribute.flatMap { Self(rawValue: $0) } ?? .standard }
 }
 
-/// Attributes of an image source that change what it gives.
+/// The attributes of an image source that affect its result.
 package struct ImageAttributes: Sendable, Hashable {
-    /// Keep only the first layers; nil keeps all.
+    /// The number of lowest layers to keep; nil keeps all.
     package var layerLimit: Int?
-    /// The digest that the image has to have.
+    /// The required digest of the image.
     package var checksum: Digest?
 
     package init(layerLimit: Int? = nil, checksum: Digest? = nil) {
@@ -35,7 +35,7 @@ package struct ImageAttributes: Sendable, Hashable {
         self.checksum = checksum
     }
 
-    /// Reads `image.layerlimit` or `oci.layerlimit`, and `image.checksum`.
+    /// Parses `image.layerlimit` or `oci.layerlimit`, and `image.checksum`.
     package init(attributes: [String: String]) throws(ImageError) {
         for name in ["image.layerlimit", "oci.layerlimit"] {
             guard let text = attributes[name] else { continue }
@@ -52,7 +52,7 @@ package struct ImageAttributes: Sendable, Hashable {
         }
     }
 
-    /// Throws when the image, as the build names it, is not the one that it has to be.
+    /// Throws if `digest` differs from the required checksum.
     package func check(_ digest: Digest, of image: String) throws(ImageError) {
         guard let checksum, checksum != digest else { return }
         throw .checksum(image, wanted: checksum, actual: digest)

@@ -1,7 +1,7 @@
 package import Interfaces
 internal import Registry
 
-/// Registry logins of the client whose build it is; anonymous when no client is behind it.
+/// The registry credentials of a build's client; anonymous if the build has no session.
 package struct SessionCredentials: CredentialSource {
     private let services: (any StepSession)?
 
@@ -13,7 +13,6 @@ package struct SessionCredentials: CredentialSource {
         try await services?.credentials(forHost: host)
     }
 
-    /// Asks the client's session.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         try await services?.registryToken(for: request)
     }
