@@ -89,7 +89,7 @@ struct AnswerTests {
             let pages = owner.pages()
             for page in pages { #expect(page.version > sequence || page == old[page.prefix]) }
             let late = owner.answer(
-                DigestRequest(epoch: 1, sequence: sequence), at: start + CacheMapDigest.logLifetime + .seconds(1))
+                DigestRequest(epoch: 1, sequence: sequence), at: start + CacheMapDigest.logMaxAge + .seconds(1))
             #expect(late.flatMap(\.pages) == pages.filter { $0.version > sequence } && late.allSatisfy { !$0.isWhole })
             counts.append(pages.count)
         }

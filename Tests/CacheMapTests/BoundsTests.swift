@@ -117,7 +117,7 @@ struct BoundsTests {
 
     @Test func `a question has as many keys as fit its datagram, 35 at most`() {
         for (bytes, count) in [(0, 0), (5, 0), (37, 0), (38, 1), (1_125, 34), (1_126, 35), (9_000, 35)] {
-            #expect(HoldingQuery.keysPerDatagram(bytes: bytes) == count, "\(bytes)")
+            #expect(HaveQuery.keysPerDatagram(bytes: bytes) == count, "\(bytes)")
         }
         for (keys, bytes, isSent) in [(35, 1_126, true), (35, 1_125, false), (36, 9_000, false), (1, 38, true)] {
             var exchange = HaveExchange(first: 0)
@@ -128,19 +128,19 @@ struct BoundsTests {
     }
 
     @Test func `a message asks for 8,192 keys at most, and says as many as it has`() throws {
-        let most = HoldingQuery(number: 1, keys: Array(repeating: mapKey(1), count: 8_192)).encoded()
-        #expect(try HoldingQuery(decoding: most).keys.count == 8_192)
+        let most = HaveQuery(number: 1, keys: Array(repeating: mapKey(1), count: 8_192)).encoded()
+        #expect(try HaveQuery(decoding: most).keys.count == 8_192)
         var more = [UInt8](most[..<4])
         more += [0x81, 0x40] + most[6...] + mapKey(1).digest.bytes
-        #expect(throws: CodecError.outOfRange(field: "keys")) { try HoldingQuery(decoding: more) }
-        let two = HoldingQuery(number: 1, keys: [mapKey(1), mapKey(2)]).encoded()
-        #expect(throws: CodecError.truncated) { try HoldingQuery(decoding: two + [0]) }
-        let sizes = HaveAnswer(
+        #expect(throws: CodecError.outOfRange(field: "keys")) { try HaveQuery(decoding: more) }
+        let two = HaveQuery(number: 1, keys: [mapKey(1), mapKey(2)]).encoded()
+        #expect(throws: CodecError.truncated) { try HaveQuery(decoding: two + [0]) }
+        let sizes = HaveResponse(
             number: 1, sizes: [0, nil, 7], running: 0, queued: 0)
-        #expect(try HaveAnswer(decoding: sizes.encoded()) == sizes, "nothing to fetch is held as well")
+        #expect(try HaveResponse(decoding: sizes.encoded()) == sizes, "nothing to fetch is held as well")
         var filled = sizes.encoded()
         filled[9] |= 0x80
-        #expect(throws: CodecError.invalid(field: "bitmap")) { try HaveAnswer(decoding: filled) }
+        #expect(throws: CodecError.invalid(field: "bitmap")) { try HaveResponse(decoding: filled) }
     }
 
     @Test func `1,024 questions are under way, 100 ms each, and an answer says as much as was asked`() {
@@ -153,8 +153,8 @@ struct BoundsTests {
         let (beyond, effects) = exchange.ask([mapKey(1)], peer, datagramBytesMax: 1_000, at: start)
         #expect(effects == [.unanswered(beyond, by: peer)])
         #expect(exchange.nextAt == start + .milliseconds(100), "the oldest")
-        func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveAnswer {
-            HaveAnswer(number: number, sizes: sizes, running: 0, queued: 0)
+        func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveResponse {
+            HaveResponse(number: number, sizes: sizes, running: 0, queued: 0)
         }
         let wrong = [
             exchange.answered(answer(8, [1, nil]), by: other), exchange.answered(answer(8, [1]), by: peer),
@@ -185,23 +185,23 @@ struct BoundsTests {
         #expect((1...3).allSatisfy { leases.isPinned(layer($0), at: last) })
         #expect((1...3).allSatisfy { !leases.isPinned(layer($0), at: start + .seconds(30)) })
         #expect(!leases.isPinned(layer(4), at: start))
-        let early = leases.condemn([layer(1), layer(2), layer(3), layer(4)], at: last)
+        let early = leases.beginEviction([layer(1), layer(2), layer(3), layer(4)], at: last)
         #expect(early == [layer(4)])
-        #expect(leases.isCondemned(layer(4)) && !leases.isCondemned(layer(1)))
-        let late = leases.condemn([layer(1), layer(4)], at: start + .seconds(30))
+        #expect(leases.isEvicting(layer(4)) && !leases.isEvicting(layer(1)))
+        let late = leases.beginEviction([layer(1), layer(4)], at: start + .seconds(30))
         #expect(late == [layer(1)], "the other is being collected already")
         // One of them is going: none is promised.
         let mixed = leases.grant([layer(5), layer(4)], at: start)
         #expect(!mixed && !leases.isPinned(layer(5), at: start))
         leases.finish([layer(4)])
         let after = leases.grant([layer(5), layer(4)], at: start)
-        #expect(after && leases.isCondemned(layer(1)) && !leases.isCondemned(layer(4)))
+        #expect(after && leases.isEvicting(layer(1)) && !leases.isEvicting(layer(4)))
     }
 
     @Test func `a collected layer has no lease left from before`() {
         var leases = LeaseTable()
         _ = leases.grant([layer(1)], at: start)
-        let gone = leases.condemn([layer(1)], at: start + .seconds(30))
+        let gone = leases.beginEviction([layer(1)], at: start + .seconds(30))
         leases.finish(gone)
         #expect(gone == [layer(1)] && !leases.isPinned(layer(1), at: start))
     }

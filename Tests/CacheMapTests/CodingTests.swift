@@ -126,9 +126,9 @@ struct CodingTests {
         ]
         #expect(others.allSatisfy { $0.contribution(of: peer) != contribution })
         #expect(position.contribution(of: PeerID(rawValue: 8)) != contribution)
-        #expect(MapPosition(epoch: 3, sequence: 0, root: 0).isUntouched)
-        #expect(!MapPosition(epoch: 3, sequence: 1, root: 0).isUntouched)
-        #expect(!MapPosition(epoch: 3, sequence: 0, root: 1).isUntouched)
+        #expect(MapPosition(epoch: 3, sequence: 0, root: 0).isInitial)
+        #expect(!MapPosition(epoch: 3, sequence: 1, root: 0).isInitial)
+        #expect(!MapPosition(epoch: 3, sequence: 0, root: 1).isInitial)
         #expect(!position.isBehind(position))
         #expect(position.isBehind(others[1]) && position.isBehind(MapPosition(epoch: 4, sequence: 1, root: 0)))
         #expect(!MapPosition(epoch: 4, sequence: 1, root: 0).isBehind(position))

@@ -85,5 +85,5 @@ func mapExchange(keys: Range<Int> = 0..<0) throws -> MapExchange {
 
 extension [MapExchange.Effect] {
     var directs: [[UInt8]] { compactMap { if case .direct(let bytes, _) = $0 { bytes } else { nil } } }
-    var notices: [MapNotice] { compactMap { if case .notice(let notice) = $0 { notice } else { nil } } }
+    var notices: [MapWarning] { compactMap { if case .notice(let notice) = $0 { notice } else { nil } } }
 }

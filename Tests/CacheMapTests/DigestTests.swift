@@ -182,8 +182,8 @@ struct DigestTests {
         owner.add(entry(5_000))
         _ = owner.flush(at: start)
         let request = DigestRequest(epoch: 1, sequence: 0)
-        #expect(owner.answer(request, at: start + CacheMapDigest.logLifetime).allSatisfy { $0.pages.isEmpty })
-        let late = owner.answer(request, at: start + CacheMapDigest.logLifetime + .seconds(1))
+        #expect(owner.answer(request, at: start + CacheMapDigest.logMaxAge).allSatisfy { $0.pages.isEmpty })
+        let late = owner.answer(request, at: start + CacheMapDigest.logMaxAge + .seconds(1))
         #expect(late.flatMap(\.pages).count == 1 && late.flatMap(\.deltas).isEmpty)
     }
 

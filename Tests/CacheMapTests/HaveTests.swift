@@ -7,8 +7,8 @@ import Testing
 struct HaveTests {
     private let other = PeerID(rawValue: 8)
 
-    private func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveAnswer {
-        HaveAnswer(number: number, sizes: sizes, running: 0, queued: 0)
+    private func answer(_ number: UInt32, _ sizes: [UInt64?]) -> HaveResponse {
+        HaveResponse(number: number, sizes: sizes, running: 0, queued: 0)
     }
 
     @Test func `a release ends only the leases of its owners`() {
@@ -19,7 +19,7 @@ struct HaveTests {
             leases.grant([layers[2]], at: .zero),
         ]
         leases.release(["ended", ""], at: .zero)
-        let condemned = leases.condemn(layers, at: .zero)
+        let condemned = leases.beginEviction(layers, at: .zero)
         #expect(granted == [true, true, true] && condemned == [layers[0]])
         let retained = leases.retain(condemned, for: "running", at: .zero)
         leases.finish(condemned)
@@ -29,7 +29,7 @@ struct HaveTests {
     @Test func `an answer counts once, from the peer that was asked, about as many keys`() {
         var exchange = HaveExchange(first: 40)
         let (id, effects) = exchange.ask([mapKey(1), mapKey(2)], peer, datagramBytesMax: 1_100, at: start)
-        #expect(effects == [.send(HoldingQuery(number: 41, keys: [mapKey(1), mapKey(2)]), to: peer)])
+        #expect(effects == [.send(HaveQuery(number: 41, keys: [mapKey(1), mapKey(2)]), to: peer)])
         let right = answer(41, [nil, 3])
         let stranger = exchange.answered(right, by: other)
         let short = exchange.answered(answer(41, [3]), by: peer)
@@ -59,13 +59,13 @@ struct HaveTests {
         var leases = LeaseTable()
         let (one, two) = (Digest.of([1]), Digest.of([2]))
         let granted = leases.grant([one], at: start)
-        let free = leases.condemn([one, two], at: start + .seconds(29))
+        let free = leases.beginEviction([one, two], at: start + .seconds(29))
         #expect(granted && free == [two])
         let refused = leases.grant([two], at: start + .seconds(29))
         let other = leases.grant([one], at: start + .seconds(29))
         #expect(!refused && other)
-        let renewed = leases.condemn([one], at: start + .seconds(58))
-        let expired = leases.condemn([one], at: start + .seconds(59))
+        let renewed = leases.beginEviction([one], at: start + .seconds(58))
+        let expired = leases.beginEviction([one], at: start + .seconds(59))
         #expect(renewed.isEmpty && expired == [one])
         leases.finish([one, two])
         let again = leases.grant([one, two], at: start + .seconds(60))

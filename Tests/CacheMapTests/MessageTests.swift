@@ -17,9 +17,9 @@ struct MessageTests {
             .request(DigestRequest(epoch: 5, sequence: 6)), .moved(position), .summaryRequest,
             .buckets((0..<UInt32(DigestMessage.bucketCount)).map { $0 &* 77_777 }),
             .summaries([MapSummary(owner: peer, position: position)]),
-            .have(HoldingQuery(number: 1, keys: [mapKey(1), mapKey(2)])),
+            .have(HaveQuery(number: 1, keys: [mapKey(1), mapKey(2)])),
             .haveAnswer(
-                HaveAnswer(number: 1, sizes: [nil, 5], running: 1, queued: 2)),
+                HaveResponse(number: 1, sizes: [nil, 5], running: 1, queued: 2)),
         ]
         return messages + others.map { $0.encoded() }
     }
@@ -69,24 +69,24 @@ struct MessageTests {
     }
 
     @Test func `questions about exact keys survive their encoding and fit a datagram`() throws {
-        let request = HoldingQuery(number: 9, keys: (0..<HoldingQuery.keysPerDatagramMax).map(mapKey))
+        let request = HaveQuery(number: 9, keys: (0..<HaveQuery.keysPerDatagramMax).map(mapKey))
         let bytes = request.encoded()
         #expect(bytes.count <= 1_126)
-        #expect(try HoldingQuery(decoding: bytes) == request)
-        let answer = HaveAnswer(
+        #expect(try HaveQuery(decoding: bytes) == request)
+        let answer = HaveResponse(
             number: 9, sizes: [nil, 4, nil, 0, .max, nil, nil, 1, 2], running: 1, queued: 2)
         let answered = answer.encoded()
-        #expect(try HaveAnswer(decoding: answered) == answer)
+        #expect(try HaveResponse(decoding: answered) == answer)
         for count in 0..<bytes.count {
-            #expect(throws: CodecError.self) { try HoldingQuery(decoding: [UInt8](bytes.prefix(count))) }
+            #expect(throws: CodecError.self) { try HaveQuery(decoding: [UInt8](bytes.prefix(count))) }
         }
         for count in 0..<answered.count {
-            #expect(throws: CodecError.self) { try HaveAnswer(decoding: [UInt8](answered.prefix(count))) }
+            #expect(throws: CodecError.self) { try HaveResponse(decoding: [UInt8](answered.prefix(count))) }
         }
         for bit in 0..<answered.count * 8 {
             var broken = answered
             broken[bit / 8] ^= 1 << UInt8(bit % 8)
-            _ = try? HaveAnswer(decoding: broken)
+            _ = try? HaveResponse(decoding: broken)
         }
     }
 }

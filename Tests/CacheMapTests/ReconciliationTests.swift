@@ -36,17 +36,17 @@ extension PeerID {
         #expect(reunion.handle(.suspected(peer, at: 5_000)) == [])
         #expect(reunion.handle(.died(peer, at: 5_004)) == [])
         #expect(reunion.handle(.up(peer, started: 10, at: 9_000)) == [.compare(peer, since: 4_940, number: 1)])
-        #expect(reunion.handle(.failed(peer, number: 1)) == [.rest(peer)])
-        #expect(reunion.handle(.rested(peer)) == [.compare(peer, since: 4_940, number: 1)])
+        #expect(reunion.handle(.failed(peer, number: 1)) == [.scheduleRetry(peer)])
+        #expect(reunion.handle(.retryDue(peer)) == [.compare(peer, since: 4_940, number: 1)])
         // It goes again before the comparison is done.
         #expect(reunion.handle(.died(peer, at: 9_500)) == [])
-        #expect(reunion.handle(.rested(peer)) == [])
+        #expect(reunion.handle(.retryDue(peer)) == [])
         #expect(reunion.handle(.up(peer, started: 10, at: 9_900)) == [.compare(peer, since: 4_940, number: 2)])
         // A comparison that is called for meanwhile looks as far back, and the earlier one does not end it.
-        #expect(reunion.handle(.asked(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
+        #expect(reunion.handle(.requested(peer, since: 9_000)) == [.compare(peer, since: 4_940, number: 3)])
         #expect(reunion.handle(.compared(peer, number: 2)) == [] && reunion.handle(.failed(peer, number: 2)) == [])
-        #expect(reunion.handle(.failed(peer, number: 3)) == [.rest(peer)])
-        #expect(reunion.handle(.compared(peer, number: 3)) == [] && reunion.handle(.rested(peer)) == [])
+        #expect(reunion.handle(.failed(peer, number: 3)) == [.scheduleRetry(peer)])
+        #expect(reunion.handle(.compared(peer, number: 3)) == [] && reunion.handle(.retryDue(peer)) == [])
         #expect(reunion.handle(.suspected(peer, at: 10_000)) == [] && reunion.handle(.refuted(peer)) == [])
         // One that was never seen can have been apart only since both were there.
         #expect(
@@ -54,7 +54,7 @@ extension PeerID {
                 .compare(PeerID.member(8), since: 19_940, number: 4)
             ])
         for _ in 1..<Reconciliation.attemptsMax {
-            #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [.rest(PeerID.member(8))])
+            #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [.scheduleRetry(PeerID.member(8))])
         }
         #expect(reunion.handle(.failed(PeerID.member(8), number: 4)) == [])
     }
@@ -112,7 +112,7 @@ extension PeerID {
         mutating func carryOut(_ node: Int) {
             guard !nodes[node].effects.isEmpty else { return }
             switch nodes[node].effects.removeFirst() {
-            case .rest(let peer): nodes[node].effects += nodes[node].reunion.handle(.rested(peer))
+            case .scheduleRetry(let peer): nodes[node].effects += nodes[node].reunion.handle(.retryDue(peer))
             case .compare(let peer, let since, let number):
                 let other = Int(peer.rawValue)
                 guard groups[other] == groups[node], Int.random(in: 0..<4, using: &random) > 0 else {
@@ -127,7 +127,7 @@ extension PeerID {
                     if ranks.1 < ranks.0 { nodes[node].records[key] = (theirs.outputs, now) }
                 }
                 if hasBetter {
-                    nodes[other].effects += nodes[other].reunion.handle(.asked(PeerID.member(node), since: since))
+                    nodes[other].effects += nodes[other].reunion.handle(.requested(PeerID.member(node), since: since))
                 }
                 nodes[node].effects += nodes[node].reunion.handle(.compared(peer, number: number))
             }

@@ -35,7 +35,7 @@ extension ClusterMountTests {
         try await TestCluster.with(
             count,
             change: {
-                $0.mounts.spareDelay = .seconds(3_600)
+                $0.mounts.warmReplicaDelay = .seconds(3_600)
                 change(&$0)
             }, body)
     }
@@ -99,7 +99,7 @@ extension ClusterMountTests {
 
     static func version(at node: Node) async throws -> Digest {
         let mounts = node.executing.mounts
-        try await TestCluster.wait("a snapshot is made") { !mounts.all.contains { $0.facts.hasUnsavedWrites } }
-        return try #require(mounts.versions.values.first)
+        try await TestCluster.wait("a snapshot is made") { !mounts.all.contains { $0.state.hasUnsavedWrites } }
+        return try #require(mounts.snapshotLayers.values.first)
     }
 }

@@ -170,7 +170,7 @@ struct ClusterMountTests {
         var graph = TestGraph()
         let root = graph.directory()
         let steps = parallel.map { script in graph.add(.with { ($0.inputs, $0.exec) = ([root], step(script)) }) }
-        let joined = graph.pass(root, requiring: steps)
+        let joined = graph.runPass(root, requiring: steps)
         let target = graph.add(.with { ($0.inputs, $0.exec) = ([joined], step(last)) })
         var definition = try graph.definition(for: target)
         if filtered { definition.metadata[target.digest] = .with { $0.ignoreCache = true } }
@@ -310,12 +310,12 @@ struct ClusterMountTests {
     }
 
     @Test func `an idle node takes spares that outlive their holder`() async throws {
-        try await Self.with(2, change: { $0.mounts.spareDelay = .zero }) { cluster in
+        try await Self.with(2, change: { $0.mounts.warmReplicaDelay = .zero }) { cluster in
             for script in ["busybox head -c 9999 /dev/urandom > a", "echo > b"] {
                 try await Self.run(script, at: 0, cluster)
                 let layer = try await Self.version(at: cluster.nodes[0])
                 try await TestCluster.wait("the spare is there") {
-                    cluster.nodes[1].executing.mounts.versions.values.contains(layer)
+                    cluster.nodes[1].executing.mounts.snapshotLayers.values.contains(layer)
                 }
             }
             try await cluster.nodes[0].removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
@@ -328,7 +328,7 @@ struct ClusterMountTests {
     @Test func `messages come back whole, and cut ones are refused`() throws {
         var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
         status.failure = .init(reason: "too large", isPermanent: true)
-        let snapshot = KeptMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)
+        let snapshot = TrackedMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)
         for message: MountMessage in [
             .find(status.generation), .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
             .snapshot(snapshot), .verify(.of([6])), .replicate(id: "/c", bytes: 9, isUrgent: true),

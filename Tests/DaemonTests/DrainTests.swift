@@ -101,14 +101,14 @@ struct DrainTests {
 
     @Test func `costly results get their copies, with those below them, and new ones when a keeper goes`() async throws
     {
-        try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.copiedCostMin) = (2, 3_600) }) { cluster in
+        try await TestCluster.with(3, change: { ($0.disk.copiesMin, $0.disk.replicatedCostMin) = (2, 3_600) }) { cluster in
             let coordinator = cluster.nodes[0]
             try await Self.build(["echo 1 > /1", "echo 2 > /2", Self.random], at: coordinator, cluster)
             let records = try coordinator.store.leastRecentlyUsed(3).sorted { $0.bytes < $1.bytes }
             var costly = records[1]
             costly.cost = 3_600
             try coordinator.store.store(costly)
-            let giver = coordinator.minimumCopies
+            let giver = coordinator.replicator
             var others = Array(cluster.nodes[1...])
             for _ in 0...1 {
                 await giver.pass()
@@ -146,7 +146,7 @@ struct DrainTests {
         try await TestCluster.with(2, change: { $0.disk.maximum = .bytes(1_000) }) { cluster in
             #expect(try await Self.build(["echo 1 > /1", "cat /1 > /o"], at: cluster.nodes[0], cluster) == "1\n")
             try await TestCluster.wait("the warning") { !cluster.logs[0].lines(with: "--cache-max is 1 kB").isEmpty }
-            #expect(await !cluster.nodes[1].executing.disk.makeRoom(forCopyOf: 2_000))
+            #expect(await !cluster.nodes[1].executing.disk.reclaimSpace(forReplicaOf: 2_000))
         }
     }
 

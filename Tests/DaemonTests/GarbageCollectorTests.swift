@@ -17,12 +17,12 @@ struct GarbageCollectorTests {
     private static let megabyte: Int64 = 1_000_000
 
     private final class Disk: Sendable {
-        let things: Mutex<[CacheUsage]>
+        let entries: Mutex<[CacheUsage]>
         let reports = Mutex(0)
 
         /// Things of 300 megabytes, the first one used longest ago.
         init(inUse: [Bool]) {
-            things = Mutex(
+            entries = Mutex(
                 inUse.enumerated().map { index, isInUse in
                     var usage = CacheUsage(
                         id: "\(index)", kind: "regular", size: 300 * GarbageCollectorTests.megabyte, created: 0)
@@ -32,8 +32,8 @@ struct GarbageCollectorTests {
                 })
         }
 
-        var names: [String] { things.withLock { $0.map(\.id) } }
-        var free: Int64 { things.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
+        var names: [String] { entries.withLock { $0.map(\.id) } }
+        var free: Int64 { entries.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
 
         func keeper(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
             var limits = DiskLimits()
@@ -43,17 +43,17 @@ struct GarbageCollectorTests {
                 (self.free, 1_000 * GarbageCollectorTests.megabyte)
             }
             await keeper.start(
-                GarbageCollector.Account(
+                GarbageCollector.Backend(
                     report: {
                         self.reports.withLock { $0 += 1 }
                         return DiskUsageReport(
-                            records: self.things.withLock(\.self), freeBytes: self.free,
+                            records: self.entries.withLock(\.self), freeBytes: self.free,
                             diskBytes: 1_000 * GarbageCollectorTests.megabyte)
                     },
-                    promised: { Set($0.map(\.id)) },
+                    leasedByPeers: { Set($0.map(\.id)) },
                     remove: { gone, _, _ in
                         await removing()
-                        self.things.withLock { things in things.removeAll { gone.contains($0) } }
+                        self.entries.withLock { entries in entries.removeAll { gone.contains($0) } }
                     }))
             return keeper
         }
@@ -63,11 +63,11 @@ struct GarbageCollectorTests {
         let disk = Disk(inUse: [false, false, false])
         let keeper = await disk.keeper()
         // The first account, which evicts the oldest result.
-        await keeper.makeRoom(for: 1)
+        await keeper.reclaimSpace(for: 1)
         #expect(await keeper.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
         let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
-        #expect(await !keeper.isForWantOfRoom(exceeded))
-        _ = try? await keeper.makingRoom({ _ in }) { () throws -> Void in
+        #expect(await !keeper.isOutOfSpace(exceeded))
+        _ = try? await keeper.retryingOnDiskFull({ _ in }) { () throws -> Void in
             throw OperationError.diskFull(arguments: [], code: 1, path: "/root", bytesFree: 0)
         }
         #expect(disk.names == ["1", "2"])
@@ -76,11 +76,11 @@ struct GarbageCollectorTests {
     @Test func `work has room when it begins, and only what was unused longest has gone`() async {
         let disk = Disk(inUse: [false, true, false])
         let keeper = await disk.keeper()
-        await keeper.makeRoom()
+        await keeper.reclaimSpace()
         #expect(disk.names == ["0", "1", "2"] && disk.reports.withLock(\.self) == 0)
-        await keeper.makeRoom(for: 200 * Self.megabyte)
+        await keeper.reclaimSpace(for: 200 * Self.megabyte)
         #expect(disk.names == ["1", "2"])
-        await keeper.makeRoom(for: 200 * Self.megabyte)
+        await keeper.reclaimSpace(for: 200 * Self.megabyte)
         #expect(disk.reports.withLock(\.self) == 1)
     }
 
@@ -88,7 +88,7 @@ struct GarbageCollectorTests {
     private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
         let keeper = await disk.keeper()
         var count = 0
-        let isDone: Void? = try? await keeper.makingRoom({ _ in }) {
+        let isDone: Void? = try? await keeper.retryingOnDiskFull({ _ in }) {
             count += 1
             if count <= failures { throw SnapshotError.diskFull(path: "/root") }
         }
@@ -109,19 +109,19 @@ struct GarbageCollectorTests {
     @Test func `a failure for want of room says who has the disk`() async {
         let disk = Disk(inUse: [true, true])
         let keeper = await disk.keeper()
-        await keeper.makeRoom(for: 900 * Self.megabyte)
-        let text = await keeper.shortage
+        await keeper.reclaimSpace(for: 900 * Self.megabyte)
+        let text = await keeper.diskUsageSummary
         for part in ["400 MB of the 1000 MB of the disk of /root are free", "600 MB are the node's cache", "--root"] {
             #expect(text.contains(part), "\(text)")
         }
-        #expect(await keeper.isForWantOfRoom(SystemError("write", "/a", code: ENOSPC)))
-        #expect(await !keeper.isForWantOfRoom(SystemError("write", "/a", code: EIO)))
+        #expect(await keeper.isOutOfSpace(SystemError("write", "/a", code: ENOSPC)))
+        #expect(await !keeper.isOutOfSpace(SystemError("write", "/a", code: EIO)))
     }
 
     @Test func `what is in use stays, and the disk is not read again at once`() async {
         let disk = Disk(inUse: [true, true, true])
         let keeper = await disk.keeper()
-        for _ in 0..<3 { await keeper.makeRoom(for: 200 * Self.megabyte) }
+        for _ in 0..<3 { await keeper.reclaimSpace(for: 200 * Self.megabyte) }
         #expect(disk.names.count == 3 && disk.reports.withLock(\.self) == 1)
     }
 
@@ -133,7 +133,7 @@ struct GarbageCollectorTests {
             starting.finish()
             for await _ in gate {}
         }
-        let work = Task { await keeper.makeRoom(for: 200 * Self.megabyte) }
+        let work = Task { await keeper.reclaimSpace(for: 200 * Self.megabyte) }
         for await _ in started {}
         work.cancel()
         await work.value

@@ -66,7 +66,7 @@ import Testing
             await cluster.nodes[3].stop(leaving: false)
             let start = ContinuousClock.now
             _ = try await Self.fetch(reference, at: cluster.nodes[..<3], AnonymousAccess())
-            #expect(ContinuousClock.now - start < ImageShare.ownerLimit)
+            #expect(ContinuousClock.now - start < ImageShare.ownerIdleTimeout)
             try await Self.expectOnce(blobs, at: registry)
         }
     }

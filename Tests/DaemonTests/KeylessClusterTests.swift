@@ -105,10 +105,10 @@ private final class CuriousDialer: PeerDialer {
         Task {
             defer { far.reset() }
             guard let first = try await far.receive() else { return }
-            if case .askResolution(_, let marks) = try ShareMessage(decoding: first) {
+            if case .resolve(_, let marks) = try ShareMessage(decoding: first) {
                 return words.withLock { $0.append("\(marks.count) marks") }
             }
-            try await far.send(ShareMessage.wantLogin(host: "registry.test").proto)
+            try await far.send(ShareMessage.credentialsRequest(host: "registry.test").proto)
             guard let bytes = try await far.receive(), case .login(let login) = try ShareMessage(decoding: bytes) else {
                 return
             }

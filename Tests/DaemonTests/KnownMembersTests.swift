@@ -38,7 +38,7 @@ struct KnownMembersTests {
     }
 
     @Test func `a key's use is noted once a minute, and whenever the clock was set back`() {
-        var uses = UseLog()
+        var uses = UseThrottle()
         let (key, other) = (CacheKey(Digest.of(Array("a".utf8))), CacheKey(Digest.of(Array("b".utf8))))
         let due = [1_000, 1_000, 1_059, 1_060, 1_119, 500, 501, 560].map { uses.isDue(key, at: $0) }
         #expect(due == [true, false, false, true, false, true, false, true])

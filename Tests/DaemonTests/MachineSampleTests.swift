@@ -25,43 +25,43 @@ struct MachineSampleTests {
     // MARK: Processors
 
     @Test func `all processors' time is read, and waiting for a disk is being idle`() throws {
-        let times = try #require(ProcessorTimes(stat: Self.stat))
+        let times = try #require(CPUTimes(stat: Self.stat))
         #expect(times.busy == 2_718_121 + 140_279 + 553_146 + 10_874 + 16_769)
         #expect(times.total == times.busy + 1_981_159 + 16_460)
-        #expect(ProcessorTimes(stat: "cpu 1 2 3 4") == ProcessorTimes(busy: 6, total: 10))
+        #expect(CPUTimes(stat: "cpu 1 2 3 4") == CPUTimes(busy: 6, total: 10))
     }
 
     @Test(arguments: ["", "cpu", "cpu 1 2 3", "cpu0 1 2 3 4", "intr 1 2 3 4"])
     func `a text of something else is no processors' time`(text: String) {
-        #expect(ProcessorTimes(stat: text) == nil)
+        #expect(CPUTimes(stat: text) == nil)
     }
 
     @Test func `the share is of the time since the last look, and none when no time has passed or it went back`() {
-        let earlier = ProcessorTimes(busy: 100, total: 1_000)
-        #expect(ProcessorTimes(busy: 100, total: 1_200).share(since: earlier) == 0)
-        #expect(ProcessorTimes(busy: 200, total: 1_200).share(since: earlier) == 128)
-        #expect(ProcessorTimes(busy: 300, total: 1_200).share(since: earlier) == 255)
-        #expect(ProcessorTimes(busy: 301, total: 1_200).share(since: earlier) == 255)
+        let earlier = CPUTimes(busy: 100, total: 1_000)
+        #expect(CPUTimes(busy: 100, total: 1_200).share(since: earlier) == 0)
+        #expect(CPUTimes(busy: 200, total: 1_200).share(since: earlier) == 128)
+        #expect(CPUTimes(busy: 300, total: 1_200).share(since: earlier) == 255)
+        #expect(CPUTimes(busy: 301, total: 1_200).share(since: earlier) == 255)
         #expect(earlier.share(since: earlier) == nil)
-        #expect(ProcessorTimes(busy: 99, total: 1_200).share(since: earlier) == nil)
+        #expect(CPUTimes(busy: 99, total: 1_200).share(since: earlier) == nil)
     }
 
     // MARK: Memory
 
     @Test func `the groups around a process are those of memory's own hierarchy, else the unified ones`() {
-        let unified = MemoryGroup.around(cgroup: "0::/system.slice/peerbuild.service\n")
+        let unified = MemoryCgroup.enclosing(cgroup: "0::/system.slice/peerbuild.service\n")
         #expect(
             unified.map(\.directory) == [
                 "/sys/fs/cgroup/system.slice/peerbuild.service", "/sys/fs/cgroup/system.slice", "/sys/fs/cgroup",
             ])
         let allUnified = unified.allSatisfy(\.isUnified)
         #expect(allUnified)
-        let split = MemoryGroup.around(cgroup: "4:memory:/a\n3:cpuset:/b\n0::/c\n")
+        let split = MemoryCgroup.enclosing(cgroup: "4:memory:/a\n3:cpuset:/b\n0::/c\n")
         #expect(split.map(\.directory) == ["/sys/fs/cgroup/memory/a", "/sys/fs/cgroup/memory"])
         let anyUnified = split.contains(where: \.isUnified)
         #expect(!anyUnified)
-        #expect(MemoryGroup.around(cgroup: "0::/../../x\n").map(\.directory) == ["/sys/fs/cgroup/x", "/sys/fs/cgroup"])
-        #expect(MemoryGroup.around(cgroup: "").isEmpty && MemoryGroup.around(cgroup: "0:/").isEmpty)
+        #expect(MemoryCgroup.enclosing(cgroup: "0::/../../x\n").map(\.directory) == ["/sys/fs/cgroup/x", "/sys/fs/cgroup"])
+        #expect(MemoryCgroup.enclosing(cgroup: "").isEmpty && MemoryCgroup.enclosing(cgroup: "0:/").isEmpty)
     }
 
     @Test func `memory is what the machine has, or less where a group of either version gives less`() {
@@ -90,30 +90,30 @@ struct MachineSampleTests {
     // MARK: What is told
 
     @Test func `a disk is low by gossip's own mark, and until a quarter more is free`() {
-        #expect(DiskMark.lowBytes == LoadRecord.diskLowBytes)
-        var mark = DiskMark()
+        #expect(DiskWatermark.lowBytes == LoadRecord.diskLowBytes)
+        var mark = DiskWatermark()
         func isTold(_ free: UInt64) -> Bool {
             var record = LoadRecord()
-            record.diskFree = mark.told(free)
+            record.diskFree = mark.reported(free)
             #expect((record.rounded.loadClass == .diskLow) == mark.isLow && record.rounded.isDiskLow == mark.isLow)
             return mark.isLow
         }
-        #expect(!isTold(DiskMark.lowBytes))
-        #expect(isTold(DiskMark.lowBytes - 1))
-        #expect(isTold(DiskMark.lowBytes) && isTold(DiskMark.wellBytes - 1))
-        #expect(!isTold(DiskMark.wellBytes))
+        #expect(!isTold(DiskWatermark.lowBytes))
+        #expect(isTold(DiskWatermark.lowBytes - 1))
+        #expect(isTold(DiskWatermark.lowBytes) && isTold(DiskWatermark.recoveredBytes - 1))
+        #expect(!isTold(DiskWatermark.recoveredBytes))
         // A full disk is not one of which nothing is known.
         #expect(isTold(0))
     }
 
     @Test func `a small change is not told, and many small ones are once they are a large one`() {
-        let told = MachineSample(cpuBusy: 100, memoryFree: 800, diskFree: 8_000)
-        #expect(!MachineSample(cpuBusy: 125, memoryFree: 700, diskFree: 7_000).isNews(after: told))
-        #expect(MachineSample(cpuBusy: 126, memoryFree: 800, diskFree: 8_000).isNews(after: told))
-        #expect(MachineSample(cpuBusy: 74, memoryFree: 800, diskFree: 8_000).isNews(after: told))
-        #expect(MachineSample(cpuBusy: 100, memoryFree: 699, diskFree: 8_000).isNews(after: told))
-        #expect(MachineSample(cpuBusy: 100, memoryFree: 800, diskFree: 9_200).isNews(after: told))
-        #expect(!MachineSample().isNews(after: MachineSample()))
+        let reported = MachineSample(cpuBusy: 100, memoryFree: 800, diskFree: 8_000)
+        #expect(!MachineSample(cpuBusy: 125, memoryFree: 700, diskFree: 7_000).differsSignificantly(after: reported))
+        #expect(MachineSample(cpuBusy: 126, memoryFree: 800, diskFree: 8_000).differsSignificantly(after: reported))
+        #expect(MachineSample(cpuBusy: 74, memoryFree: 800, diskFree: 8_000).differsSignificantly(after: reported))
+        #expect(MachineSample(cpuBusy: 100, memoryFree: 699, diskFree: 8_000).differsSignificantly(after: reported))
+        #expect(MachineSample(cpuBusy: 100, memoryFree: 800, diskFree: 9_200).differsSignificantly(after: reported))
+        #expect(!MachineSample().differsSignificantly(after: MachineSample()))
     }
 
     @Test func `the machine is looked at once in two seconds at most`() async throws {
@@ -122,7 +122,7 @@ struct MachineSampleTests {
         let first = await sampler.sample(at: start)
         #expect(first.memoryFree > 0 && first.memoryFree <= ProcessInfo.processInfo.physicalMemory)
         #expect(first.diskFree > 0)
-        #expect(await sampler.sample(at: start + MachineSampler.period - .nanoseconds(1)) == first)
+        #expect(await sampler.sample(at: start + MachineSampler.interval - .nanoseconds(1)) == first)
         let gone = MachineSampler(root: "/nowhere at all")
         #expect(await gone.sample().diskFree == 0)
     }
@@ -139,9 +139,9 @@ struct MachineSampleTests {
     }
 
     @Test func `who was late or has a low disk gets work only when nobody else can take it`() {
-        let well = Self.member(1) { $0.load.diskFree = DiskMark.lowBytes }
+        let well = Self.member(1) { $0.load.diskFree = DiskWatermark.lowBytes }
         let unknown = Self.member(2)
-        let low = Self.member(3) { $0.load.diskFree = DiskMark.lowBytes - 1 }
+        let low = Self.member(3) { $0.load.diskFree = DiskWatermark.lowBytes - 1 }
         let late = Self.member(4) { $0.load.flags = .stalled }
         let silent = Self.member(5) { $0.condition = .stalled }
         let unable = Self.member(6) { $0.load.fault = .controlGroups }

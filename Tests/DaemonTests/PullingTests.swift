@@ -42,8 +42,8 @@ struct PullingTests {
     }
 
     @Test func `leases are renewed in time, with one question to spare`() {
-        #expect(LeaseRenewal.periodDefault * 3 < RecordIndex.leaseTime)
-        #expect(LeaseRenewal.periodDefault * 3 < .nanoseconds(Int64(LeaseTable.lifetime.nanoseconds)))
+        #expect(LeaseRenewal.defaultInterval * 3 < RecordIndex.leaseTTL)
+        #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.lifetime.nanoseconds)))
     }
 
     @Test func `a pull that takes long renews the leases on what it has not come to`() async throws {
@@ -125,7 +125,7 @@ struct PullingTests {
                 guard service == .layer, priority == .prefetch else { return }
                 try await Task.sleep(for: TestCluster.patience * 10)
             }
-            let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.periodDefault)
+            let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.defaultInterval)
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
             let reading = SnapshotSelection(tree: Assignment.Input(chain: chain, holders: [holder.selfID]), selections: nil)
             prefetcher.add([reading])
@@ -185,7 +185,7 @@ struct PullingTests {
             }
             let push = ExportRunner(
                 loader: puller.executing.loader, registry: puller.parts.exports.runner.registry,
-                fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.periodDefault), workDirectory: "/unused")
+                fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.defaultInterval), workDirectory: "/unused")
             let item = ExportRunner.Item(
                 id: "host", platform: .host, tree: Assignment.Input(chain: chain, holders: [holder.selfID]),
                 config: nil,
@@ -213,7 +213,7 @@ struct PullingTests {
                 try await coordinator.removeUsage(coordinator.diskUsage().records) { _ in }
             }
             var watched = parts
-            watched.fetcher = fetcher(of: coordinator, dialer, period: LeaseRenewal.periodDefault)
+            watched.fetcher = fetcher(of: coordinator, dialer, period: LeaseRenewal.defaultInterval)
             let session = cluster.session("s")
             let build = Build(BuildRequest(reference: "b", session: session), node: watched) { _ in }
             await parts.solver.begin(

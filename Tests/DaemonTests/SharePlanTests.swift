@@ -12,9 +12,9 @@ import Testing
     private static let nodes = (1...5).map { PeerID(rawValue: $0) }
 
     private static func plan(
-        _ blob: Digest, _ own: PeerID, among nodes: [PeerID] = nodes, isAsked: Bool = false
+        _ blob: Digest, _ own: PeerID, among nodes: [PeerID] = nodes, skipsOwners: Bool = false
     ) -> SharePlan {
-        SharePlan(for: blob, own: own, peers: nodes.filter { $0 != own }, isAsked: isAsked)
+        SharePlan(for: blob, own: own, peers: nodes.filter { $0 != own }, skipsOwners: skipsOwners)
     }
 
     @Test(arguments: UInt8(0)..<32) func `all nodes agree on one owner, and only it goes to the registry first`(
@@ -25,7 +25,7 @@ import Testing
         for node in Self.nodes {
             let plan = Self.plan(blob, node)
             let others = Self.nodes.filter { $0 != node }
-            #expect(plan.isOwners == (node == owner))
+            #expect(plan.leadsToRegistry == (node == owner))
             if node == owner {
                 #expect(plan.steps.count == 3 && plan.steps[1] == .registry)
             } else {
@@ -46,8 +46,8 @@ import Testing
     ) {
         let blob = Digest.of([seed])
         for node in Self.nodes {
-            let plan = Self.plan(blob, node, isAsked: true)
-            #expect(plan.isOwners)
+            let plan = Self.plan(blob, node, skipsOwners: true)
+            #expect(plan.leadsToRegistry)
             #expect(plan.steps.allSatisfy { if case .owner = $0 { false } else { true } })
         }
     }
@@ -57,7 +57,7 @@ import Testing
         for node in Self.nodes {
             let others = Self.nodes.filter { $0 != node }
             for liar in others {
-                let plan = SharePlan(for: blob, own: node, peers: others, demoted: [liar], isAsked: false)
+                let plan = SharePlan(for: blob, own: node, peers: others, distrusted: [liar], skipsOwners: false)
                 let without = Self.plan(blob, node, among: Self.nodes.filter { $0 != liar })
                 #expect(plan.steps.dropLast() == without.steps.dropLast())
                 guard case .holders(let last)? = plan.steps.last else {
@@ -83,19 +83,19 @@ import Testing
                 #expect(Self.plan(blob, node, among: left).steps.first == heir.map(SharePlan.Step.owner))
             }
         }
-        #expect(SharePlan(for: Digest.of([1]), own: Self.nodes[0], peers: [], isAsked: false).steps == [.registry])
+        #expect(SharePlan(for: Digest.of([1]), own: Self.nodes[0], peers: [], skipsOwners: false).steps == [.registry])
     }
 
     private static let messages: [ShareMessage] = [
         .ask(
-            ShareMessage.Ask(
+            ShareMessage.Fetch(
                 mode: .get, blob: Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1 << 40),
                 offset: 77, repository: "registry.example:5000/team/image")),
-        .refused("no"), .wantLogin(host: "registry.example"), .login(nil),
+        .refused("no"), .credentialsRequest(host: "registry.example"), .login(nil),
         .login(RegistryCredentials(username: "ann", secret: "s3cr3t\n")), .waiting, .bytes([]), .bytes([1, 2, 3]), .end,
-        .wantToken(RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
+        .tokenRequest(RegistryTokenRequest(host: "h", realm: "https://h/token", service: "", scopes: ["a:b:c", "d:e:f"])),
         .token(nil), .token(RegistryToken(text: "jwt", lifetimeSeconds: 300)),
-        .askResolution("a/b:1", logins: [Digest.of([1]), Digest.of([2])]),
+        .resolve("a/b:1", logins: [Digest.of([1]), Digest.of([2])]),
         .resolution(Descriptor(mediaType: "t", digest: Digest.of([2]), size: 3), ageSeconds: 9),
     ]
 
@@ -111,7 +111,7 @@ import Testing
 
     @Test func `an image message with a negative size or a control character is refused`() throws {
         let blob = Descriptor(mediaType: "t", digest: Digest.of([2]), size: -1)
-        for message: ShareMessage in [.resolution(blob, ageSeconds: 0), .wantLogin(host: "a\nb")] {
+        for message: ShareMessage in [.resolution(blob, ageSeconds: 0), .credentialsRequest(host: "a\nb")] {
             let bytes: [UInt8] = try message.proto.serializedBytes()
             #expect(throws: PeerCallError.self) { try ShareMessage(decoding: bytes) }
         }

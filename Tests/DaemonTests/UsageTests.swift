@@ -103,7 +103,7 @@ struct UsageTests {
             // While a build goes on somebody may be on the way with what is condemned now.
             let handle = try await node.builds.beginBuild(BuildRequest(reference: "c", session: cluster.session("s")))
             async let collection: Void = node.removeUsage([result]) { _ in }
-            try await TestCluster.wait("the layer is condemned") { node.executing.records.isPromised(layer) }
+            try await TestCluster.wait("the layer is condemned") { node.executing.records.isLeasedOrEvicting(layer) }
             try node.parts.snapshots.pin([layer])
             try await collection
             #expect(node.parts.snapshots.contains(layer))

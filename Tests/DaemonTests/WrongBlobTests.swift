@@ -31,7 +31,7 @@ struct WrongBlobTests {
             try await bench.share.bring(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked == [bench.first.selfID, bench.second.selfID])
-            #expect(bench.share.standing.demotedPeers == [bench.first.selfID])
+            #expect(bench.share.standing.distrustedPeers == [bench.first.selfID])
             // The holder was told, and has deleted its copy.
             #expect(!bench.first.parts.blobs.contains(blob.digest))
             #expect(bench.first.executing.integrity.counts.found == [.blob: 1])
@@ -54,7 +54,7 @@ struct WrongBlobTests {
             try await bench.share.bring(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.asked.last == bench.second.selfID)
-            #expect(bench.share.standing.demotedPeers.isEmpty)
+            #expect(bench.share.standing.distrustedPeers.isEmpty)
         }
     }
 
@@ -66,7 +66,7 @@ struct WrongBlobTests {
             try await bench.share.bring(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.share.counters.current.layerBytesPulled == UInt64(blob.bytes.count))
-            #expect(bench.share.standing.demotedPeers.isEmpty)
+            #expect(bench.share.standing.distrustedPeers.isEmpty)
         }
     }
 
@@ -104,7 +104,7 @@ struct WrongBlobTests {
             let blob = bench.blob(seed: 5)
             try blob.store(at: bench.first)
             let (near, far) = MemoryStream.pair()
-            let ask = ShareMessage.Ask(
+            let ask = ShareMessage.Fetch(
                 mode: .hold, blob: blob.descriptor, offset: offset, repository: bench.source.reference.name)
             try await near.send(ShareMessage.ask(ask).proto)
             try await bench.first.executing.sharing.serve(far)

@@ -18,8 +18,8 @@ private struct SimulatedCopies {
     /// What a collection does next.
     private enum Stage {
         case idle
-        case searching(EvictionPlanner, asked: [CacheUsage], promisedUntil: MonotonicInstant)
-        case removing([CacheUsage], condemned: [Digest], promisedUntil: MonotonicInstant)
+        case searching(EvictionPlanner, asked: [CacheUsage], leasedUntil: MonotonicInstant)
+        case removing([CacheUsage], condemned: [Digest], leasedUntil: MonotonicInstant)
     }
 
     private struct Disk {
@@ -63,17 +63,17 @@ private struct SimulatedCopies {
     private mutating func advance(_ disk: inout Disk, of node: PeerID) throws {
         switch disk.stage {
         case .idle:
-            disk.stage = .searching(search(for: disk, of: node), asked: [], promisedUntil: now + LeaseTable.lifetime)
-        case .searching(var search, let asked, let promisedUntil):
+            disk.stage = .searching(search(for: disk, of: node), asked: [], leasedUntil: now + LeaseTable.lifetime)
+        case .searching(var search, let asked, let leasedUntil):
             if !asked.isEmpty { search.answered(asked, promised: promises(of: asked)) }
             switch try search.next() {
-            case .ask(let things): disk.stage = .searching(search, asked: things, promisedUntil: promisedUntil)
+            case .ask(let things): disk.stage = .searching(search, asked: things, leasedUntil: leasedUntil)
             case .found(let plan, _):
-                let condemned = disk.leases.condemn(plan.removals.compactMap { Digest(hex: $0.id) }, at: now)
-                disk.stage = .removing(plan.removals, condemned: condemned, promisedUntil: promisedUntil)
+                let condemned = disk.leases.beginEviction(plan.removals.compactMap { Digest(hex: $0.id) }, at: now)
+                disk.stage = .removing(plan.removals, condemned: condemned, leasedUntil: leasedUntil)
             }
-        case .removing(let things, let condemned, let promisedUntil):
-            for thing in things where !thing.isElsewhere || now < promisedUntil {
+        case .removing(let things, let condemned, let leasedUntil):
+            for thing in things where !thing.isElsewhere || now < leasedUntil {
                 guard let layer = Digest(hex: thing.id), condemned.contains(layer) else { continue }
                 disk.layers.remove(layer)
                 removed += 1

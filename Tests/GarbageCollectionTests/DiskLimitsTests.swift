@@ -31,33 +31,33 @@ struct DiskLimitsTests {
         #expect(limits.policies(on: 1_000) == [own, GCPolicy(takesAll: true, freeBytesMin: 7)])
         limits.minimumFree = nil
         #expect(limits.policies(on: 1_000) == [own])
-        #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: 600, freeBytesMin: 100))
+        #expect(limits.hardLimit(on: 1_000, share: 1_000) == DiskHardLimit(bytesMax: 600, freeBytesMin: 100))
     }
 
     @Test func `a node that collects nothing still has a ceiling`() {
         var limits = DiskLimits()
         limits.collects = false
         #expect(limits.policies(on: 1_000).isEmpty)
-        #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: nil, freeBytesMin: 100))
-        #expect(limits.ceiling(on: 1 << 50, share: 1 << 50).freeBytesMin == 2 << 30)
+        #expect(limits.hardLimit(on: 1_000, share: 1_000) == DiskHardLimit(bytesMax: nil, freeBytesMin: 100))
+        #expect(limits.hardLimit(on: 1 << 50, share: 1 << 50).freeBytesMin == 2 << 30)
     }
 
     /// What goes of ten things of 10 bytes each on a disk of 1,000 whose other programs leave nothing free.
     private static func removed(
-        for room: Int64 = 0, isUrgent: Bool = false, _ change: (inout DiskLimits) -> Void
-    ) throws -> (names: [String], hasRoom: Bool) {
+        for space: Int64 = 0, isUrgent: Bool = false, _ change: (inout DiskLimits) -> Void
+    ) throws -> (names: [String], hasSpace: Bool) {
         var limits = DiskLimits()
         change(&limits)
         let things = (Int64(0)..<10).map { CacheUsage(id: "\($0)", kind: "regular", size: 10, created: $0) }
         var plan = GCPlan(DiskUsageReport(records: things, freeBytes: 0, diskBytes: 1_000), now: 40)
-        let hasRoom = try plan.follow(limits, on: 1_000, for: room, isUrgent: isUrgent)
-        return (plan.removals.map(\.id), hasRoom)
+        let hasSpace = try plan.follow(limits, on: 1_000, for: space, isUrgent: isUrgent)
+        return (plan.removals.map(\.id), hasSpace)
     }
 
     @Test func `other programs that fill the disk do not cost the node its whole cache`() throws {
         // A third of what they leave is free, and some more, so that the next step need not wait.
-        let ceiling = try Self.removed { $0.collects = false }
-        #expect(ceiling.names == ["0", "1", "2", "3", "4"] && ceiling.hasRoom)
+        let hardLimit = try Self.removed { $0.collects = false }
+        #expect(hardLimit.names == ["0", "1", "2", "3", "4"] && hardLimit.hasSpace)
         // The usual policies leave what is reserved; one that wants more free than there can be leaves half.
         #expect(try Self.removed { _ in }.names.count == 5)
         #expect(try Self.removed { $0.minimumFree = .bytes(500) }.names.count == 5)
@@ -68,9 +68,9 @@ struct DiskLimitsTests {
     @Test func `a little more free space does not cost a cache most of its room`() {
         let usual = GCPolicy(freeBytesMin: 200)
         for share in [Int64(198), 202, 398] {
-            #expect(usual.within(share, isAskedFor: false).freeBytesMin == share / 2)
+            #expect(usual.within(share, isConfigured: false).freeBytesMin == share / 2)
         }
-        #expect(usual.within(202, isAskedFor: true) == usual && usual.within(400, isAskedFor: false) == usual)
+        #expect(usual.within(202, isConfigured: true) == usual && usual.within(400, isConfigured: false) == usual)
     }
 
     @Test func `a limit of nothing is none, and does not cost the node its cache`() throws {
@@ -78,7 +78,7 @@ struct DiskLimitsTests {
             var limits = DiskLimits()
             (limits.maximum, limits.minimumFree, limits.reserved) = (size, size, size)
             #expect(limits.policies(on: 1_000) == DiskLimits().policies(on: 1_000))
-            #expect(limits.ceiling(on: 1_000, share: 1_000).bytesMax == nil)
+            #expect(limits.hardLimit(on: 1_000, share: 1_000).bytesMax == nil)
         }
         let thing = CacheUsage(id: "a", kind: "regular", size: 10, created: 0)
         var plan = GCPlan(DiskUsageReport(records: [thing], freeBytes: 0), now: 40)
@@ -98,32 +98,32 @@ struct DiskLimitsTests {
             $0.collects = false
             $0.reserved = .bytes(100)
         }
-        #expect(kept.names == [] && !kept.hasRoom)
+        #expect(kept.names == [] && !kept.hasSpace)
     }
 
     @Test func `room that cannot be made costs nothing, unless work has failed for want of it`() throws {
         let impossible = try Self.removed(for: 500) { $0.collects = false }
-        #expect(impossible.names.count == 5 && !impossible.hasRoom)
+        #expect(impossible.names.count == 5 && !impossible.hasSpace)
         let urgent = try Self.removed(for: 500, isUrgent: true) { $0.collects = false }
-        #expect(urgent.names.count == 10 && !urgent.hasRoom)
+        #expect(urgent.names.count == 10 && !urgent.hasSpace)
         let possible = try Self.removed(for: 30) { $0.collects = false }
-        #expect(possible.names.count == 8 && possible.hasRoom)
+        #expect(possible.names.count == 8 && possible.hasSpace)
     }
 
     @Test(arguments: [(0, 900, 100, true), (1, 900, 100, false), (0, 901, 200, false), (50, 850, 150, true)])
     func `work is admitted if the node and the disk stay below the ceiling with it`(
-        room: Int64, total: Int64, free: Int64, isAdmitted: Bool
+        space: Int64, total: Int64, free: Int64, isAdmitted: Bool
     ) {
-        let ceiling = DiskCeiling(bytesMax: 900, freeBytesMin: 100)
-        #expect(ceiling.admits(room, total: total, free: free) == isAdmitted)
+        let hardLimit = DiskHardLimit(bytesMax: 900, freeBytesMin: 100)
+        #expect(hardLimit.admits(space, total: total, free: free) == isAdmitted)
     }
 
     @Test(arguments: [Int64(0), 10, 800, 5_000])
-    func `a collection for the ceiling leaves room for the work and for some more`(room: Int64) {
-        let ceiling = DiskCeiling(bytesMax: 900, freeBytesMin: 100)
-        let policy = ceiling.policy(for: room)
+    func `a collection for the ceiling leaves room for the work and for some more`(space: Int64) {
+        let hardLimit = DiskHardLimit(bytesMax: 900, freeBytesMin: 100)
+        let policy = hardLimit.policy(for: space)
         #expect(policy.takesAll && policy.keepDuration == 0 && policy.reservedBytes == 0 && policy.bytesMax > 0)
-        guard room < 900 else { return }
-        #expect(ceiling.admits(room + 10, total: policy.bytesMax, free: policy.freeBytesMin))
+        guard space < 900 else { return }
+        #expect(hardLimit.admits(space + 10, total: policy.bytesMax, free: policy.freeBytesMin))
     }
 }

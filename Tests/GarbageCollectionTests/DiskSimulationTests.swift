@@ -22,7 +22,7 @@ private struct SimulatedDisk {
     private var things: [CacheUsage] = []
     private var others: Int64 = 0
     private var now: Int64 = 0
-    private var gauge = DiskGauge()
+    private var gauge = DiskUsageTracker()
 
     init(seed: UInt64) { random = Seeded(state: seed) }
 
@@ -70,14 +70,14 @@ private struct SimulatedDisk {
 
     private mutating func makeRoom() throws {
         let own = gauge.total(whenFree: free) ?? total
-        let ceiling = limits.ceiling(on: Self.capacity, share: own + free)
-        gauge.noteWork()
-        guard gauge.needsCollection(for: 0, free: free, below: ceiling, now: now) || gauge.isDue(at: now) else {
+        let hardLimit = limits.hardLimit(on: Self.capacity, share: own + free)
+        gauge.recordActivity()
+        guard gauge.needsCollection(for: 0, free: free, below: hardLimit, now: now) || gauge.isDue(at: now) else {
             return
         }
         let report = DiskUsageReport(records: things, freeBytes: free, diskBytes: Self.capacity)
         var plan = GCPlan(report, now: now)
-        let hasRoom = try plan.follow(limits, on: Self.capacity, for: 0)
+        let hasSpace = try plan.follow(limits, on: Self.capacity, for: 0)
         for thing in plan.removals {
             things.removeAll { $0.id == thing.id }
             let hasChild = things.contains { $0.parents == [thing.id] }
@@ -86,8 +86,8 @@ private struct SimulatedDisk {
         removed += plan.removals.map(\.id)
         if plan.total != total || plan.free != free { faults.append("the plan counts otherwise") }
         gauge.note(total: plan.total(whenFree: free), free: free)
-        gauge.collected(since: now, at: now, hasRoom: hasRoom)
-        if let bytesMax = ceiling.bytesMax, total > bytesMax, hasRoom { faults.append("\(total) bytes are too many") }
+        gauge.collected(since: now, at: now, hasSpace: hasSpace)
+        if let bytesMax = hardLimit.bytesMax, total > bytesMax, hasSpace { faults.append("\(total) bytes are too many") }
     }
 }
 

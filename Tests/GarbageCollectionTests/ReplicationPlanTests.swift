@@ -11,15 +11,15 @@ struct ReplicationPlanTests {
         let unwilling = nodes.prefix(Int(random.next() % 4))
         let copies = Int(1 + random.next() % 3)
         let results = (UInt8(0)..<20).map { number in
-            ReplicationPlan.Wanted(anchor: Digest.of([number % 5]), hinted: nodes.filter { _ in random.next() % 4 == 0 })
+            ReplicationPlan.Item(anchor: Digest.of([number % 5]), hinted: nodes.filter { _ in random.next() % 4 == 0 })
         }
         var plan = ReplicationPlan(results, copies: copies, among: nodes)
         while case let round = plan.nextRound(), !round.isEmpty {
-            for (taker, asked) in round {
-                if unwilling.contains(taker) {
-                    if random.next() % 2 == 0 { plan.giveUp(on: taker) }
+            for (target, asked) in round {
+                if unwilling.contains(target) {
+                    if random.next() % 2 == 0 { plan.markFailed(on: target) }
                 } else {
-                    for index in asked { plan.kept(index, by: taker) }
+                    for index in asked { plan.markStored(index, by: target) }
                 }
             }
         }

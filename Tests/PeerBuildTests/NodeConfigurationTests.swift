@@ -72,7 +72,7 @@ internal import Worker
         #expect(pool.cluster.seedTimeout == .seconds(5))
         #expect(pool.cluster.placementTimeout == .seconds(600))
         let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
-        #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60)
+        #expect(good.disk.copiesMin == 3 && good.disk.replicatedCostMin == 60)
         #expect(good.cluster.drainTimeout == .seconds(7_200))
         #expect(
             Self.problems { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)

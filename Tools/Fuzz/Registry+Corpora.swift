@@ -24,7 +24,7 @@ extension Registry {
         messages += [
             .moved(digest.position), .buckets([UInt32](repeating: 9, count: DigestMessage.bucketCount)),
             .summaries([MapSummary(owner: PeerID(rawValue: 4), position: digest.position)]), .summaryRequest,
-            .have(HoldingQuery(number: 7, keys: keys)),
+            .have(HaveQuery(number: 7, keys: keys)),
         ]
         return messages.map { $0.encoded() }
     }
@@ -68,7 +68,7 @@ extension Registry {
 
     static var haveAnswers: [[UInt8]] {
         [[nil, 5, nil, 1 << 40], [UInt64?](repeating: 9, count: 35), []].map { sizes in
-            HaveAnswer(number: 3, sizes: sizes, running: 1, queued: 2).encoded()
+            HaveResponse(number: 3, sizes: sizes, running: 1, queued: 2).encoded()
         }
     }
 

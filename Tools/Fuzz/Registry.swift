@@ -55,10 +55,10 @@ enum Registry {
                 "saved position", corpus: [savedPosition(keys)], decode: { try SavedPosition(decoding: $0) },
                 encode: { $0.encoded() }),
             .codec(
-                "have request", corpus: [HoldingQuery(number: 7, keys: keys).encoded()],
-                decode: { try HoldingQuery(decoding: $0) }, encode: { $0.encoded() }),
+                "have request", corpus: [HaveQuery(number: 7, keys: keys).encoded()],
+                decode: { try HaveQuery(decoding: $0) }, encode: { $0.encoded() }),
             .codec(
-                "have answer", corpus: haveAnswers, decode: { try HaveAnswer(decoding: $0) }, encode: { $0.encoded() }),
+                "have answer", corpus: haveAnswers, decode: { try HaveResponse(decoding: $0) }, encode: { $0.encoded() }),
         ]
     }
 

@@ -22,7 +22,7 @@ extension RecordStore {
 
     /// Adds invalidations to the stored table; durable when it returns.
     package func store(_ invalidations: [Invalidation]) throws(RecordStoreError) {
-        try changing { (connection) throws(RecordStoreError) in
+        try transaction { (connection) throws(RecordStoreError) in
             for entry in invalidations {
                 try connection.run(
                     """
@@ -56,7 +56,7 @@ extension RecordStore {
         var deleted = (records + aliases).compactMap { $0[0].cacheKey }
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
         guard !deleted.isEmpty || horizon > table.horizon else { return [] }
-        try changing { (connection) throws(RecordStoreError) in
+        try transaction { (connection) throws(RecordStoreError) in
             // Comparing the lineage spares a row that was replaced since the scan.
             for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
             for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }

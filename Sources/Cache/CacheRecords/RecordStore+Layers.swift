@@ -10,32 +10,32 @@ extension RecordStore {
     // MARK: Changes
 
     /// A use of a layer that no record tells of, such as a client's directory.
-    struct LayerUse {
-        var facts: LayerFacts
+    struct PendingLayerUse {
+        var metadata: LayerMetadata
         var count: Int64
     }
 
     /// Notes that a layer which no record names was used; reaches the disk with a later change.
     ///
     /// `facts` are those of a layer that nobody has noted before; its time of use counts always.
-    package func noteUse(of layer: Digest, _ facts: LayerFacts) {
+    package func recordUse(of layer: Digest, _ metadata: LayerMetadata) {
         state.withLock { state in
-            var use = state.layerUses[layer] ?? LayerUse(facts: facts, count: 0)
-            use.facts.lastUsed = max(use.facts.lastUsed, facts.lastUsed)
+            var use = state.layerUses[layer] ?? PendingLayerUse(metadata: metadata, count: 0)
+            use.metadata.lastUsed = max(use.metadata.lastUsed, metadata.lastUsed)
             use.count += 1
             state.layerUses[layer] = use
         }
     }
 
     /// Notes layers that were found on the disk and have no facts yet; of the others nothing changes.
-    package func learn(_ layers: [(layer: Digest, facts: LayerFacts)]) throws(RecordStoreError) {
-        try changing { (connection) throws(RecordStoreError) in
-            for (layer, facts) in layers { try Self.write(layer, facts, uses: 0, to: connection) }
+    package func addMetadata(_ layers: [(layer: Digest, metadata: LayerMetadata)]) throws(RecordStoreError) {
+        try transaction { (connection) throws(RecordStoreError) in
+            for (layer, metadata) in layers { try Self.write(layer, metadata, uses: 0, to: connection) }
         }
     }
 
     static func write(
-        _ layer: Digest, _ facts: LayerFacts, uses: Int64, to connection: SQLiteConnection
+        _ layer: Digest, _ metadata: LayerMetadata, uses: Int64, to connection: SQLiteConnection
     ) throws(RecordStoreError) {
         // Who made it says most; a layer of a directory and one of a step may be equal.
         try connection.run(
@@ -47,9 +47,9 @@ extension RecordStore {
                 description = iif(description = '', excluded.description, description)
             """,
             [
-                .blob(layer.bytes), .integer(facts.bytes), .integer(facts.created), .integer(facts.lastUsed),
-                .integer(uses), .text(facts.kind.rawValue), .text(facts.text),
-                facts.parent.map { .blob($0.bytes) } ?? .null,
+                .blob(layer.bytes), .integer(metadata.bytes), .integer(metadata.created), .integer(metadata.lastUsed),
+                .integer(uses), .text(metadata.kind.rawValue), .text(metadata.text),
+                metadata.parent.map { .blob($0.bytes) } ?? .null,
             ])
     }
 
@@ -78,7 +78,7 @@ extension RecordStore {
             for key in keys { state.touches[key] = nil }
             for layer in layers { state.layerUses[layer] = nil }
         }
-        try changing { (connection) throws(RecordStoreError) in
+        try transaction { (connection) throws(RecordStoreError) in
             for key in keys {
                 try connection.run("DELETE FROM records WHERE key = ?", [key.value])
                 try connection.run("DELETE FROM aliases WHERE alias = ?", [key.value])
@@ -100,11 +100,11 @@ extension RecordStore {
     /// All that is known of layers; a result's use counts for each layer below it.
     ///
     /// Reads all records, on a connection of its own: builds go on meanwhile.
-    package func layers() throws(RecordStoreError) -> [Digest: LayerFacts] {
+    package func layers() throws(RecordStoreError) -> [Digest: LayerMetadata] {
         // A full disk takes no times of use, and this is asked when room is to be made: they wait.
         do throws(RecordStoreError) { try flush() } catch { guard case .unusable = error else { throw error } }
         let connection = try reader()
-        var layers: [Digest: LayerFacts] = [:]
+        var layers: [Digest: LayerMetadata] = [:]
         for row in try connection.run(
             "SELECT layer, bytes, created, last_used, uses, kind, description, parent FROM layers")
         {
@@ -112,9 +112,9 @@ extension RecordStore {
                 let lastUsed = row[3].integer, let uses = row[4].integer, case .text(let kind) = row[5],
                 case .text(let text) = row[6]
             else { continue }
-            layers[layer] = LayerFacts(
+            layers[layer] = LayerMetadata(
                 bytes: bytes, created: created, lastUsed: lastUsed, uses: uses,
-                kind: LayerFacts.Kind(rawValue: kind) ?? .regular, text: text, parent: row[7].digest)
+                kind: LayerMetadata.Kind(rawValue: kind) ?? .regular, text: text, parent: row[7].digest)
         }
         for row in try connection.run(
             """
@@ -123,11 +123,11 @@ extension RecordStore {
             """)
         {
             guard let layer = row[0].digest, let lastUsed = row[1].integer, let uses = row[2].integer,
-                var facts = layers[layer]
+                var metadata = layers[layer]
             else { continue }
-            facts.lastUsed = max(facts.lastUsed, lastUsed)
-            facts.uses += uses
-            layers[layer] = facts
+            metadata.lastUsed = max(metadata.lastUsed, lastUsed)
+            metadata.uses += uses
+            layers[layer] = metadata
         }
         return layers
     }

@@ -26,12 +26,12 @@ package final class RecordStore: Sendable {
     struct State {
         let connection: SQLiteConnection
         var touches: [CacheKey: Uses] = [:]
-        var layerUses: [Digest: LayerUse] = [:]
+        var layerUses: [Digest: PendingLayerUse] = [:]
     }
 
     let state: Mutex<State>
     let path: String
-    private let decoded = DecodedOutputs()
+    private let decoded = DecodedOutputsCache()
 
     /// Opens the store at `path`, or makes an empty one.
     package init(path: String) throws(RecordStoreError) {
@@ -121,7 +121,7 @@ package final class RecordStore: Sendable {
         var texts: [String] = []
         for (record, _) in records { texts.append(try encode(record)) }
         let outputs = texts
-        try changing { (connection) throws(RecordStoreError) in
+        try transaction { (connection) throws(RecordStoreError) in
             for ((record, aliases), outputs) in zip(records, outputs) {
                 try Self.write(record, outputs, aliases, to: connection)
             }
@@ -129,7 +129,7 @@ package final class RecordStore: Sendable {
     }
 
     /// Runs `body` as one transaction, with the times of use that wait.
-    func changing(
+    func transaction(
         _ body: @Sendable (SQLiteConnection) throws(RecordStoreError) -> Void
     ) throws(RecordStoreError) {
         try state.withLock { (state) throws(RecordStoreError) in
@@ -137,7 +137,7 @@ package final class RecordStore: Sendable {
             let (touches, layerUses) = (state.touches, state.layerUses)
             try connection.transaction { () throws(RecordStoreError) in
                 try Self.write(touches, to: connection)
-                for (layer, use) in layerUses { try Self.write(layer, use.facts, uses: use.count, to: connection) }
+                for (layer, use) in layerUses { try Self.write(layer, use.metadata, uses: use.count, to: connection) }
                 try body(connection)
             }
             state.touches = [:]
@@ -203,7 +203,7 @@ package final class RecordStore: Sendable {
     /// Writes pending times of use.
     package func flush() throws(RecordStoreError) {
         let hasAny = state.withLock { !$0.touches.isEmpty || !$0.layerUses.isEmpty }
-        if hasAny { try changing { _ in } }
+        if hasAny { try transaction { _ in } }
     }
 
     private static func write(
@@ -307,7 +307,7 @@ package final class RecordStore: Sendable {
         do {
             let encoder = JSONEncoder()
             encoder.outputFormatting = .sortedKeys
-            return DecodedOutputs.text(ofJSON: try encoder.encode(record.outputs))
+            return DecodedOutputsCache.text(ofJSON: try encoder.encode(record.outputs))
         } catch {
             throw .malformedRecord(path: path, key: record.key.description, text: "\(error)")
         }

@@ -29,7 +29,7 @@ package struct VerificationLog: Sendable {
     // MARK: Reads
 
     /// Records that the step with these keys has finished reading `layers`.
-    package func noteReads(of layers: [Digest], by keys: [CacheKey]) throws(RecordStoreError) {
+    package func recordReads(of layers: [Digest], by keys: [CacheKey]) throws(RecordStoreError) {
         let insert = "INSERT OR REPLACE INTO unverified_reads (layer, key) VALUES (?, ?)"
         try write(layers.flatMap { layer in keys.map { (insert, [.blob(layer.bytes), $0.value]) } })
     }
@@ -62,7 +62,7 @@ package struct VerificationLog: Sendable {
     // MARK: Verifications
 
     /// Records that layers or blobs were intact at `time` (Unix seconds), which clears their reads up to `lastRead`.
-    package func noteVerified(_ digests: [Digest], at time: Int64, lastRead: Int64) throws(RecordStoreError) {
+    package func recordVerified(_ digests: [Digest], at time: Int64, lastRead: Int64) throws(RecordStoreError) {
         try write(
             digests.flatMap { digest -> [Statement] in
                 let name = SQLiteConnection.Value.blob(digest.bytes)
@@ -99,7 +99,7 @@ package struct VerificationLog: Sendable {
     /// Durably marks the results of all readers of a damaged layer as due for revocation.
     package func scheduleRevocations(for layer: Digest) throws(RecordStoreError) {
         let name = SQLiteConnection.Value.blob(layer.bytes)
-        try store.changing { (connection) throws(RecordStoreError) in
+        try store.transaction { (connection) throws(RecordStoreError) in
             try connection.run(
                 "INSERT OR IGNORE INTO pending_revocations SELECT key FROM unverified_reads WHERE layer = ?", [name])
             try connection.run("DELETE FROM unverified_reads WHERE layer = ?", [name])

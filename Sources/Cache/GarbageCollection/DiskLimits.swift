@@ -40,7 +40,7 @@ package struct DiskLimits: Sendable, Hashable {
     /// Nodes that should have each result that is worth keeping, this one included.
     package var copiesMin = 1
     /// Seconds that a step has to have taken for its result to be worth keeping.
-    package var copiedCostMin = 10.0
+    package var replicatedCostMin = 10.0
 
     package init() {}
 
@@ -48,14 +48,14 @@ package struct DiskLimits: Sendable, Hashable {
 
     private static let hour: Int64 = 3_600_000_000_000
     /// Within this time clients' directories and cache mounts are kept while the cache is small.
-    private static let sourcesKept = 48 * hour
+    private static let sourcesMaxAge = 48 * hour
     private static let sourcesBytes: Int64 = 512_000_000
-    private static let everythingKept = 60 * 24 * hour
+    private static let cacheMaxAge = 60 * 24 * hour
     private static let defaultReservedMax: Int64 = 10_000_000_000
     private static let defaultBytesMax: Int64 = 100_000_000_000
 
     /// Whether the operator says how much of the disk stays free.
-    var isFreeSpaceAskedFor: Bool { policies != nil || (minimumFree?.bytes(of: .max) ?? 0) > 0 }
+    var hasFreeSpaceTarget: Bool { policies != nil || (minimumFree?.bytes(of: .max) ?? 0) > 0 }
 
     /// What is followed on a disk of `total` bytes, in this order; none when the node collects nothing.
     package func policies(on total: Int64) -> [GCPolicy] {
@@ -78,9 +78,9 @@ package struct DiskLimits: Sendable, Hashable {
         // What is made again most easily goes first, then what nobody has used for long, then whatever there is.
         let sources = GCPolicy(
             filters: ["type==source.local", "type==exec.cachemount", "type==source.git.checkout"],
-            keepDuration: Self.sourcesKept, bytesMax: Self.sourcesBytes)
+            keepDuration: Self.sourcesMaxAge, bytesMax: Self.sourcesBytes)
         var (old, all) = (last, last)
-        old.keepDuration = Self.everythingKept
+        old.keepDuration = Self.cacheMaxAge
         all.takesAll = true
         return [sources, old, last, all]
     }
@@ -114,25 +114,25 @@ package struct DiskLimits: Sendable, Hashable {
     // MARK: Ceiling
 
     /// What the disk has free before a step begins, whatever the policies say.
-    private static let floor = DiskSpace.percent(10)
+    private static let hardFreeSpace = DiskSpace.percent(10)
     /// More than what a disk needs not to be called low, at which steps go to other nodes.
-    private static let floorBytesMax: Int64 = 2 << 30
+    private static let hardFreeBytesMax: Int64 = 2 << 30
     /// The floor is at most this part of what other programs leave: they must not cost a node its whole cache.
     ///
     /// With a smaller part more nodes would count as low though they could make room.
-    private static let floorPart: Int64 = 3
+    private static let hardFreeDivisor: Int64 = 3
 
     /// The ceiling on a disk of `total` bytes, of which other programs leave `share`.
-    package func ceiling(on total: Int64, share: Int64) -> DiskCeiling {
-        DiskCeiling(
+    package func hardLimit(on total: Int64, share: Int64) -> DiskHardLimit {
+        DiskHardLimit(
             bytesMax: maximum.map { $0.bytes(of: total) }.flatMap { $0 > 0 ? $0 : nil },
-            freeBytesMin: min(Self.floor.bytes(of: total), Self.floorBytesMax, max(0, share) / Self.floorPart),
+            freeBytesMin: min(Self.hardFreeSpace.bytes(of: total), Self.hardFreeBytesMax, max(0, share) / Self.hardFreeDivisor),
             reservedBytes: reservedBytes(of: total))
     }
 }
 
 /// The limits under which work may begin.
-package struct DiskCeiling: Sendable, Hashable {
+package struct DiskHardLimit: Sendable, Hashable {
     /// Of all that the node keeps; nil is no limit.
     package var bytesMax: Int64?
     package var freeBytesMin: Int64
@@ -146,23 +146,23 @@ package struct DiskCeiling: Sendable, Hashable {
     }
 
     /// Whether work that needs `room` may begin on a disk with `free` bytes, on which the node has `total`.
-    package func admits(_ room: Int64, total: Int64, free: Int64) -> Bool {
-        guard free - room >= freeBytesMin else { return false }
-        return bytesMax.map { total + room <= $0 } ?? true
+    package func admits(_ space: Int64, total: Int64, free: Int64) -> Bool {
+        guard free - space >= freeBytesMin else { return false }
+        return bytesMax.map { total + space <= $0 } ?? true
     }
 
     /// A collection goes on to this part below the ceiling: the next step would have to wait for another one otherwise.
-    private static let slackPart: Int64 = 10
+    private static let headroomDivisor: Int64 = 10
     /// It leaves this part more than the floor, for the same reason.
-    private static let freeSlackPart: Int64 = 2
+    private static let freeHeadroomDivisor: Int64 = 2
 
     /// What makes so much room, whatever it takes but the reserve.
-    package func policy(for room: Int64) -> GCPolicy {
+    package func policy(for space: Int64) -> GCPolicy {
         // At least 1: 0 would be no limit.
         GCPolicy(
             takesAll: true, reservedBytes: reservedBytes,
-            bytesMax: bytesMax.map { max(1, $0 - $0 / Self.slackPart - room) } ?? 0,
-            freeBytesMin: freeBytesMin + freeBytesMin / Self.freeSlackPart + room)
+            bytesMax: bytesMax.map { max(1, $0 - $0 / Self.headroomDivisor - space) } ?? 0,
+            freeBytesMin: freeBytesMin + freeBytesMin / Self.freeHeadroomDivisor + space)
     }
 }
 
@@ -171,8 +171,8 @@ extension GCPolicy {
     ///
     /// The cache keeps half of what they leave then, as it would go as a whole otherwise, and in vain. Where nobody has asked
     /// for that much free space, it always keeps half.
-    func within(_ share: Int64, isAskedFor: Bool) -> GCPolicy {
-        guard freeBytesMin > (isAskedFor ? share : share / 2) else { return self }
+    func within(_ share: Int64, isConfigured: Bool) -> GCPolicy {
+        guard freeBytesMin > (isConfigured ? share : share / 2) else { return self }
         var policy = self
         policy.freeBytesMin = max(1, share / 2)
         return policy

@@ -18,29 +18,29 @@ package struct GCPlan: Sendable {
     ///
     /// It costs a transfer when it is missed, not a step. But it does not go first of all: what every node has is what every
     /// build needs.
-    private static let elsewhereFactor: Int64 = 4
+    private static let replicatedAgeFactor: Int64 = 4
     /// Longer times are all one: 36 years in nanoseconds.
     private static let idleMax: Int64 = 1 << 60
 
     private let records: [CacheUsage]
-    private let family: UsageFamily
+    private let graph: UsageGraph
     /// When each was used last, for the order in which they go.
-    private let turns: [Int64]
-    private var isGone: [Bool]
+    private let effectiveLastUsed: [Int64]
+    private var isRemoved: [Bool]
     /// Nanoseconds since 1970.
     private let now: Int64
 
     /// Begins with nothing to remove; `now` is in nanoseconds since 1970.
     package init(_ report: DiskUsageReport, now: Int64) {
         records = report.records
-        let family = UsageFamily(report.records)
-        self.family = family
-        turns = family.reachingParents(
+        let graph = UsageGraph(report.records)
+        self.graph = graph
+        effectiveLastUsed = graph.propagatedToParents(
             report.records.indices.map { index in
-                let idle = min(max(0, now - family.lastUsed[index]), Self.idleMax)
-                return now - (report.records[index].isElsewhere ? Self.elsewhereFactor * idle : idle)
+                let idle = min(max(0, now - graph.lastUsed[index]), Self.idleMax)
+                return now - (report.records[index].isElsewhere ? Self.replicatedAgeFactor * idle : idle)
             })
-        isGone = Array(repeating: false, count: report.records.count)
+        isRemoved = Array(repeating: false, count: report.records.count)
         total = report.records.reduce(0) { $0 + $1.size }
         free = report.freeBytes
         self.now = now
@@ -52,12 +52,12 @@ package struct GCPlan: Sendable {
     package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
         let filter = try UsageFilter(policy.filters)
         guard !policy.isContent(total: total, free: free) else { return }
-        let kept = family.withAncestors(
-            of: records.indices.filter { !isGone[$0] && !isWanted($0, policy, filter) })
-        let candidates = records.indices.filter { !isGone[$0] && !kept.contains($0) }
-        for index in candidates.sorted(by: goesBefore) {
+        let kept = graph.withAncestors(
+            of: records.indices.filter { !isRemoved[$0] && !isEvictable($0, policy, filter) })
+        let candidates = records.indices.filter { !isRemoved[$0] && !kept.contains($0) }
+        for index in candidates.sorted(by: isEvictedBefore) {
             guard !policy.isContent(total: total, free: free) else { return }
-            isGone[index] = true
+            isRemoved[index] = true
             removals.append(records[index])
             total -= records[index].size
             free += records[index].size
@@ -71,25 +71,25 @@ package struct GCPlan: Sendable {
     /// a disk of unknown size.
     ///
     /// - Throws: when a filter of a policy cannot be read.
-    package mutating func follow(
-        _ limits: DiskLimits, on diskBytes: Int64, for room: Int64, isUrgent: Bool = false
+    package mutating func enforce(
+        _ limits: DiskLimits, on diskBytes: Int64, for space: Int64, isUrgent: Bool = false
     ) throws(FilterError) -> Bool {
         guard diskBytes > 0 else { return true }
         // What other programs leave, whoever has it now.
         let share = total + free
         for policy in limits.policies(on: diskBytes) {
-            try apply(policy.within(share, isAskedFor: limits.isFreeSpaceAskedFor))
+            try apply(policy.within(share, isConfigured: limits.hasFreeSpaceTarget))
         }
-        let ceiling = limits.ceiling(on: diskBytes, share: share)
-        for wish in isUrgent || room == 0 ? [room] : [room, 0] where !ceiling.admits(wish, total: total, free: free) {
+        let hardLimit = limits.hardLimit(on: diskBytes, share: share)
+        for needed in isUrgent || space == 0 ? [space] : [space, 0] where !hardLimit.admits(needed, total: total, free: free) {
             var attempt = self
-            try attempt.apply(ceiling.policy(for: wish))
-            if wish == 0 || isUrgent || ceiling.admits(wish, total: attempt.total, free: attempt.free) {
+            try attempt.apply(hardLimit.policy(for: needed))
+            if needed == 0 || isUrgent || hardLimit.admits(needed, total: attempt.total, free: attempt.free) {
                 self = attempt
                 break
             }
         }
-        return ceiling.admits(room, total: total, free: free)
+        return hardLimit.admits(space, total: total, free: free)
     }
 
     /// Bytes of what is there in truth if the disk has `free` bytes after the removals.
@@ -97,23 +97,23 @@ package struct GCPlan: Sendable {
     /// Some may have come into use meanwhile, and files that other things have too are not gone yet.
     package func total(whenFree free: Int64) -> Int64 { total + max(0, self.free - free) }
 
-    private func isWanted(_ index: Int, _ policy: GCPolicy, _ filter: UsageFilter) -> Bool {
+    private func isEvictable(_ index: Int, _ policy: GCPolicy, _ filter: UsageFilter) -> Bool {
         let record = records[index]
         guard !record.isInUse, filter.matches(record) else { return false }
-        let isSpared = record.kind == "internal" || record.kind == "frontend" || record.isShared
-        guard policy.takesAll || !isSpared else { return false }
-        return policy.keepDuration == 0 || family.lastUsed[index] <= now - policy.keepDuration
+        let isExempt = record.kind == "internal" || record.kind == "frontend" || record.isShared
+        guard policy.takesAll || !isExempt else { return false }
+        return policy.keepDuration == 0 || graph.lastUsed[index] <= now - policy.keepDuration
     }
 
-    private func goesBefore(_ one: Int, _ other: Int) -> Bool {
-        if turns[one] != turns[other] { return turns[one] < turns[other] }
-        if family.depth[one] != family.depth[other] { return family.depth[one] > family.depth[other] }
+    private func isEvictedBefore(_ one: Int, _ other: Int) -> Bool {
+        if effectiveLastUsed[one] != effectiveLastUsed[other] { return effectiveLastUsed[one] < effectiveLastUsed[other] }
+        if graph.depth[one] != graph.depth[other] { return graph.depth[one] > graph.depth[other] }
         return records[one].id < records[other].id
     }
 }
 
 /// What was made from what, by position in a list of records.
-struct UsageFamily {
+struct UsageGraph {
     private var parents: [[Int]]
     /// How many generations are below; parents may form a circle, as equal layers are one.
     private(set) var depth: [Int]
@@ -126,11 +126,11 @@ struct UsageFamily {
         depth = Array(repeating: -1, count: records.count)
         lastUsed = []
         for index in records.indices { measure(index) }
-        lastUsed = reachingParents(records.map { $0.lastUsed ?? $0.created })
+        lastUsed = propagatedToParents(records.map { $0.lastUsed ?? $0.created })
     }
 
     /// These times, or those of what was made from each record if they are later.
-    func reachingParents(_ times: [Int64]) -> [Int64] {
+    func propagatedToParents(_ times: [Int64]) -> [Int64] {
         var times = times
         for index in times.indices.sorted(by: { depth[$0] > depth[$1] }) {
             for parent in parents[index] { times[parent] = max(times[parent], times[index]) }
@@ -158,12 +158,12 @@ struct UsageFamily {
 
     /// These records, what they were made from, and so on.
     func withAncestors(of indices: [Int]) -> Set<Int> {
-        var found = Set(indices)
+        var done = Set(indices)
         var rest = indices
         while let next = rest.popLast() {
-            for parent in parents[next] where found.insert(parent).inserted { rest.append(parent) }
+            for parent in parents[next] where done.insert(parent).inserted { rest.append(parent) }
         }
-        return found
+        return done
     }
 }
 
@@ -173,27 +173,27 @@ struct UsageFamily {
 package struct EvictionPlanner: Sendable {
     package enum Step: Sendable {
         /// `answered` has to say which of these other nodes promise to keep for now.
-        case ask([CacheUsage])
-        case found(GCPlan, hasRoom: Bool)
+        case confirm([CacheUsage])
+        case done(GCPlan, hasSpace: Bool)
     }
 
     /// Then what nobody has promised counts as the only copy: a full disk does not wait for more answers.
-    private static let questionsMax = 4
+    private static let queriesMax = 4
 
     private var report: DiskUsageReport
     private let limits: DiskLimits
-    private let room: Int64
+    private let space: Int64
     private let isUrgent: Bool
     /// Nanoseconds since 1970.
     private let now: Int64
-    private var promised: Set<String> = []
-    private var questions = 0
+    private var leased: Set<String> = []
+    private var queries = 0
 
     /// Begins a search for what `GCPlan.follow` makes of the limits.
-    package init(_ report: DiskUsageReport, _ limits: DiskLimits, for room: Int64, isUrgent: Bool, now: Int64) {
+    package init(_ report: DiskUsageReport, _ limits: DiskLimits, for space: Int64, isUrgent: Bool, now: Int64) {
         self.report = report
         self.limits = limits
-        self.room = room
+        self.space = space
         self.isUrgent = isUrgent
         self.now = now
     }
@@ -204,24 +204,24 @@ package struct EvictionPlanner: Sendable {
     package mutating func next() throws(FilterError) -> Step {
         while true {
             var plan = GCPlan(report, now: now)
-            let hasRoom = try plan.follow(limits, on: report.diskBytes, for: room, isUrgent: isUrgent)
-            let doubtful = plan.removals.filter { $0.isElsewhere && !promised.contains($0.id) }
-            guard !doubtful.isEmpty else { return .found(plan, hasRoom: hasRoom) }
-            questions += 1
-            if questions <= Self.questionsMax { return .ask(doubtful) }
-            forget { [promised] in !promised.contains($0.id) }
+            let hasSpace = try plan.enforce(limits, on: report.diskBytes, for: space, isUrgent: isUrgent)
+            let unconfirmed = plan.removals.filter { $0.isElsewhere && !leased.contains($0.id) }
+            guard !unconfirmed.isEmpty else { return .done(plan, hasSpace: hasSpace) }
+            queries += 1
+            if queries <= Self.queriesMax { return .confirm(unconfirmed) }
+            clearHolders { [leased] in !leased.contains($0.id) }
         }
     }
 
     /// Takes the names of those things in `asked` that another node keeps.
-    package mutating func answered(_ asked: [CacheUsage], promised kept: Set<String>) {
-        promised.formUnion(kept)
+    package mutating func confirmed(_ asked: [CacheUsage], leased kept: Set<String>) {
+        leased.formUnion(kept)
         let denied = Set(asked.map(\.id)).subtracting(kept)
-        forget { denied.contains($0.id) }
+        clearHolders { denied.contains($0.id) }
     }
 
     /// Counts these things as only copies from now on.
-    private mutating func forget(where isDenied: (CacheUsage) -> Bool) {
+    private mutating func clearHolders(where isDenied: (CacheUsage) -> Bool) {
         for index in report.records.indices where isDenied(report.records[index]) { report.records[index].keepers = [] }
     }
 }

@@ -6,7 +6,7 @@ package import OCI
 /// Nodes that are said to have a result come first: they only have to confirm it. Only a node's own answer counts.
 package struct ReplicationPlan: Sendable {
     /// One result that needs copies.
-    package struct Wanted: Sendable {
+    package struct Item: Sendable {
         /// Results with the same anchor go to the same nodes, so that the layers which they share move once.
         package var anchor: Digest
         /// Nodes whose digests have its key.
@@ -30,11 +30,11 @@ package struct ReplicationPlan: Sendable {
     private let copies: Int
 
     /// Begins to look for `copies` keepers of each result among `takers`.
-    package init(_ results: [Wanted], copies: Int, among takers: [PeerID]) {
+    package init(_ results: [Item], copies: Int, among targets: [PeerID]) {
         self.copies = copies
         keepers = results.map { _ in [] }
         candidates = results.map { result in
-            let ranked = takers.map { (RendezvousHash.weight(of: $0, for: result.anchor), $0) }.sorted(by: >).map(\.1)
+            let ranked = targets.map { (RendezvousHash.weight(of: $0, for: result.anchor), $0) }.sorted(by: >).map(\.1)
             let hinted = Set(result.hinted)
             return (ranked.filter(hinted.contains) + ranked.filter { !hinted.contains($0) })
                 .prefix(copies + Self.refusalsMax)
@@ -44,13 +44,13 @@ package struct ReplicationPlan: Sendable {
     /// The next round: each node with the positions of the results that it is asked to keep.
     ///
     /// Empty when the plan is over. All answers of a round have to be there before the next one.
-    package mutating func nextRound() -> [(taker: PeerID, results: [Int])] {
+    package mutating func nextRound() -> [(target: PeerID, results: [Int])] {
         var round: [PeerID: [Int]] = [:]
         for index in keepers.indices {
             var missing = copies - keepers[index].count
-            while missing > 0, let taker = candidates[index].popFirst() {
-                guard !failed.contains(taker) else { continue }
-                round[taker, default: []].append(index)
+            while missing > 0, let target = candidates[index].popFirst() {
+                guard !failed.contains(target) else { continue }
+                round[target, default: []].append(index)
                 missing -= 1
             }
         }
@@ -58,10 +58,10 @@ package struct ReplicationPlan: Sendable {
     }
 
     /// Notes that a node keeps the result at that position.
-    package mutating func kept(_ index: Int, by taker: PeerID) { keepers[index].append(taker) }
+    package mutating func markStored(_ index: Int, by target: PeerID) { keepers[index].append(target) }
 
     /// Notes that a node takes nothing more.
-    package mutating func giveUp(on taker: PeerID) { failed.insert(taker) }
+    package mutating func markFailed(on target: PeerID) { failed.insert(target) }
 }
 
 /// Which nodes keep a layer longest, of those that have it.
@@ -71,7 +71,7 @@ package struct ReplicationPlan: Sendable {
 /// the only one.
 package enum ReplicaRanking {
     /// Nodes that are asked for one layer; each of them that has it can remove it only later.
-    private static let keepersMax = 2
+    private static let preferredHoldersMax = 2
 
     /// Those of `holders` before `own` in the order of `layer`, the first ones of all.
     ///
@@ -82,6 +82,6 @@ package enum ReplicaRanking {
     ) -> [PeerID] {
         let rank = { (peer: PeerID) in (RendezvousHash.weight(of: peer, for: layer), peer) }
         let before = holders.filter { rank($0) > rank(own) }.sorted { rank($0) > rank($1) }
-        return before.count < copies ? [] : Array(before.prefix(keepersMax))
+        return before.count < copies ? [] : Array(before.prefix(preferredHoldersMax))
     }
 }

@@ -25,7 +25,7 @@ package struct CacheMapDigest: Sendable {
 
     /// Deltas that are kept to answer a gap, and for how long; beyond them pages are sent.
     package static let logMax = 1_024
-    package static let logLifetime: Duration = .seconds(600)
+    package static let logMaxAge: Duration = .seconds(600)
     /// Deltas in one answer; where they would be longer than the pages, pages are sent.
     static let logBytesMax = 500_000
     /// Removals that go out as deltas however many keys are left.
@@ -37,7 +37,7 @@ package struct CacheMapDigest: Sendable {
     ///
     /// Worth twice as much, or used a half-life later: keys that are used in turn, more than the budget pays for, do not
     /// take each other's place at every use.
-    private static let gainMin = 1.0
+    private static let rankGainMin = 1.0
 
     package private(set) var epoch: UInt32
     package private(set) var sequence: UInt32 = 0
@@ -84,7 +84,7 @@ package struct CacheMapDigest: Sendable {
                 self.epoch = max(self.epoch, last.position.epoch + 1)
             }
         }
-        settle()
+        resetAnnounced()
     }
 
     // MARK: View
@@ -129,7 +129,7 @@ package struct CacheMapDigest: Sendable {
         let rank = entry.rank
         guard let known = entries[hash], rank > known.rank else { return }
         entries[hash]?.rank = rank
-        guard !known.isPublished, let floor, rank >= floor + Self.gainMin else { return }
+        guard !known.isPublished, let floor, rank >= floor + Self.rankGainMin else { return }
         publish(hash)
         if published.count > keysMax { publishLess() }
     }
@@ -186,12 +186,12 @@ package struct CacheMapDigest: Sendable {
         var deltas: [MapDelta] = []
         while !adds.isEmpty || !removes.isEmpty {
             let room = settings.pageBytes - DigestMessage.tagBytes - MapDelta.headerBytes
-            let come = MapDelta.fitting(adds, bytes: room - 1)
-            let go = MapDelta.fitting(removes, bytes: room - come.bytes)
-            precondition(come.count + go.count > 0, "a page of \(settings.pageBytes) bytes takes no hash")
-            let (some, gone) = (Array(adds.prefix(come.count)), Array(removes.prefix(go.count)))
-            adds = adds.dropFirst(come.count)
-            removes = removes.dropFirst(go.count)
+            let added = MapDelta.fitting(adds, bytes: room - 1)
+            let removed = MapDelta.fitting(removes, bytes: room - added.bytes)
+            precondition(added.count + removed.count > 0, "a page of \(settings.pageBytes) bytes takes no hash")
+            let (some, gone) = (Array(adds.prefix(added.count)), Array(removes.prefix(removed.count)))
+            adds = adds.dropFirst(added.count)
+            removes = removes.dropFirst(removed.count)
             for short in some + gone { root ^= MapPosition.mix(short) }
             sequence += 1
             precondition(sequence < MapPosition.sequencesEnd, "epoch \(epoch) has no sequence \(sequence)")
@@ -220,11 +220,11 @@ package struct CacheMapDigest: Sendable {
         epoch += 1
         sequence = 0
         log = []
-        settle()
+        resetAnnounced()
     }
 
     /// Everything that is published counts as announced.
-    private mutating func settle() {
+    private mutating func resetAnnounced() {
         changed.removeAll()
         announcedCount = published.count
         rendered = nil
@@ -318,7 +318,7 @@ package struct CacheMapDigest: Sendable {
     /// Flush before.
     package mutating func answer(_ request: DigestRequest, at now: MonotonicInstant) -> [DigestPages] {
         guard request.epoch == epoch, request.sequence <= sequence else { return answer(pages(), isWhole: true) }
-        log.removeFirst(log.prefix { now - $0.at > Self.logLifetime }.count)
+        log.removeFirst(log.prefix { now - $0.at > Self.logMaxAge }.count)
         let missing = log.map(\.delta).filter { $0.sequence > request.sequence }
         let fresh = partition.parts.count { $0.version > request.sequence }
         let deltaBytes = missing.reduce(0) { $0 + $1.byteCount }

@@ -78,9 +78,9 @@ package enum DigestMessage: Hashable, Sendable {
     /// By stream: asks for all summaries.
     case summaryRequest
     /// By datagram.
-    case have(HoldingQuery)
+    case have(HaveQuery)
     /// By datagram.
-    case haveAnswer(HaveAnswer)
+    case haveAnswer(HaveResponse)
 
     private enum Tag: UInt8 {
         case delta = 1
@@ -154,8 +154,8 @@ package enum DigestMessage: Hashable, Sendable {
             for _ in 0..<count { summaries.append(try MapSummary(from: &reader)) }
             self = .summaries(summaries)
         case .summaryRequest: self = .summaryRequest
-        case .have: self = .have(try HoldingQuery(decoding: try reader.read(count: reader.remaining)))
-        case .haveAnswer: self = .haveAnswer(try HaveAnswer(decoding: try reader.read(count: reader.remaining)))
+        case .have: self = .have(try HaveQuery(decoding: try reader.read(count: reader.remaining)))
+        case .haveAnswer: self = .haveAnswer(try HaveResponse(decoding: try reader.read(count: reader.remaining)))
         }
         try reader.finish()
     }

@@ -31,7 +31,7 @@ package struct MapPosition: Hashable, Sendable {
     }
 
     /// Nothing was ever published in this epoch.
-    var isUntouched: Bool { sequence == 0 && root == 0 }
+    var isInitial: Bool { sequence == 0 && root == 0 }
 
     func isBehind(_ other: MapPosition) -> Bool { (epoch, sequence) < (other.epoch, other.sequence) }
 

@@ -31,7 +31,7 @@ package struct PeerDigests: Sendable {
     /// Digests of peers that are down make room for others.
     package static let pagesMax = 196_608
     /// Answers after which a peer's share of denials is judged.
-    package static let judgedAnswers = 200
+    package static let responsesPerCheck = 200
 
     private struct Answers: Sendable {
         var confirmed = 0
@@ -41,13 +41,13 @@ package struct PeerDigests: Sendable {
     private let hashKey: MapHashKey
     private(set) var views: [PeerID: PeerView] = [:]
     /// Pages of answers that arrive in parts.
-    private var arriving: [PeerID: [DigestPage]] = [:]
+    private var partialResponses: [PeerID: [DigestPage]] = [:]
     /// Deltas that came during a fetch.
-    private var early: [PeerID: [MapDelta]] = [:]
+    private var deferredDeltas: [PeerID: [MapDelta]] = [:]
     private var answers: [PeerID: Answers] = [:]
     private var pageCount = 0
     /// Times that a peer with a digest went down.
-    private var downs: UInt64 = 0
+    private var downCount: UInt64 = 0
 
     package init(hashKey: MapHashKey) { self.hashKey = hashKey }
 
@@ -55,8 +55,8 @@ package struct PeerDigests: Sendable {
 
     /// A delta that came by gossip from its owner's present boot.
     package mutating func apply(_ delta: MapDelta, from peer: PeerID) -> Outcome {
-        if early[peer] != nil, early[peer, default: []].count < PeerView.waitingMax {
-            early[peer, default: []].append(delta)
+        if deferredDeltas[peer] != nil, deferredDeltas[peer, default: []].count < PeerView.waitingMax {
+            deferredDeltas[peer, default: []].append(delta)
         }
         guard let view = views[peer], view.isConfirmed else {
             return begin(with: delta, from: peer)
@@ -79,65 +79,65 @@ package struct PeerDigests: Sendable {
             fresh.apply(delta) == .applied
         else { return .unusable(.unknown) }
         fresh.isLive = views[peer]?.isLive ?? true
-        fresh.downOrder = views[peer]?.downOrder ?? 0
+        fresh.downSequence = views[peer]?.downSequence ?? 0
         store(fresh, of: peer)
         return .applied
     }
 
     /// A fetch from `peer` begins: deltas that come meanwhile are applied behind its answer.
     package mutating func beginFetch(from peer: PeerID) {
-        arriving[peer] = []
-        early[peer] = []
+        partialResponses[peer] = []
+        deferredDeltas[peer] = []
     }
 
     package mutating func endFetch(from peer: PeerID) {
-        arriving[peer] = nil
-        early[peer] = nil
+        partialResponses[peer] = nil
+        deferredDeltas[peer] = nil
     }
 
     /// A part of a peer's answer to a request.
     ///
     /// The owner's word on itself counts whatever was known before: its sequence may be lower after a crash.
     package mutating func apply(_ answer: DigestPages, from peer: PeerID) -> Outcome {
-        var pages = answer.isFirst ? [] : arriving[peer] ?? []
+        var pages = answer.isFirst ? [] : partialResponses[peer] ?? []
         guard pages.count + answer.pages.count <= PeerView.pagesMax else {
-            arriving[peer] = []
+            partialResponses[peer] = []
             return .unusable(.refused)
         }
         pages += answer.pages
         guard answer.isLast else {
-            arriving[peer] = pages
+            partialResponses[peer] = pages
             return .applied
         }
-        arriving[peer] = []
-        let outcome = answer.isWhole ? takeWhole(pages, answer, peer) : takeChanges(pages, answer, peer)
+        partialResponses[peer] = []
+        let outcome = answer.isWhole ? applyWhole(pages, answer, peer) : applyChanges(pages, answer, peer)
         guard outcome == .applied else { return outcome }
-        for delta in early[peer, default: []].sorted(by: { $0.sequence < $1.sequence })
+        for delta in deferredDeltas[peer, default: []].sorted(by: { $0.sequence < $1.sequence })
         where delta.epoch == answer.position.epoch {
             _ = views[peer]?.apply(delta)
         }
         return views[peer]?.hasGap == true ? .behind : .applied
     }
 
-    private mutating func takeWhole(_ pages: [DigestPage], _ answer: DigestPages, _ peer: PeerID) -> Outcome {
+    private mutating func applyWhole(_ pages: [DigestPage], _ answer: DigestPages, _ peer: PeerID) -> Outcome {
         guard views[peer] != nil || views.count < Self.peersMax, var view = PeerView(pages, answer),
-            makeRoom(for: view, of: peer)
+            evictPages(for: view, of: peer)
         else { return .unusable(.refused) }
         view.isLive = views[peer]?.isLive ?? true
-        view.downOrder = views[peer]?.downOrder ?? 0
+        view.downSequence = views[peer]?.downSequence ?? 0
         store(view, of: peer)
         answers[peer] = nil
         return .applied
     }
 
-    private mutating func takeChanges(_ pages: [DigestPage], _ answer: DigestPages, _ peer: PeerID) -> Outcome {
+    private mutating func applyChanges(_ pages: [DigestPage], _ answer: DigestPages, _ peer: PeerID) -> Outcome {
         guard var view = views[peer], view.position.epoch == answer.position.epoch else {
             return .unusable(.unknown)
         }
         view.isConfirmed = true
         // Gossip closed the gap meanwhile: older pages would undo what it brought.
         if view.position.sequence <= answer.position.sequence {
-            if !pages.isEmpty, !view.replace(pages, answer) || !makeRoom(for: view, of: peer) {
+            if !pages.isEmpty, !view.replace(pages, answer) || !evictPages(for: view, of: peer) {
                 return .unusable(.refused)
             }
             for delta in answer.deltas where delta.epoch == answer.position.epoch {
@@ -155,14 +155,14 @@ package struct PeerDigests: Sendable {
     ///
     /// Digests of peers that are down go for it, the one that has been down for longest first; none when that is not
     /// enough.
-    private mutating func makeRoom(for view: PeerView, of peer: PeerID) -> Bool {
+    private mutating func evictPages(for view: PeerView, of peer: PeerID) -> Bool {
         let excess =
             pageCount - (views[peer]?.pages.pages.count ?? 0) + view.pages.pages.count - Self.pagesMax
         guard excess > 0 else { return true }
         var freed = 0
         var gone: [PeerID] = []
         let down = views.filter { !$0.value.isLive && $0.key != peer && !$0.value.pages.pages.isEmpty }
-            .sorted { $0.value.downOrder < $1.value.downOrder }
+            .sorted { $0.value.downSequence < $1.value.downSequence }
         for (other, unused) in down where freed < excess {
             freed += unused.pages.pages.count
             gone.append(other)
@@ -182,7 +182,7 @@ package struct PeerDigests: Sendable {
     /// Somebody's word on where a digest stands.
     package mutating func observe(_ position: MapPosition, of owner: PeerID) -> Outcome {
         guard let view = views[owner] else {
-            guard position.isUntouched, position.epoch > 0, views.count < Self.peersMax else {
+            guard position.isInitial, position.epoch > 0, views.count < Self.peersMax else {
                 return .unusable(.unknown)
             }
             views[owner] = PeerView(epoch: position.epoch)
@@ -201,8 +201,8 @@ package struct PeerDigests: Sendable {
         guard let view = views[peer], view.isLive != isLive else { return }
         views[peer]?.isLive = isLive
         guard !isLive else { return }
-        downs += 1
-        views[peer]?.downOrder = downs
+        downCount += 1
+        views[peer]?.downSequence = downCount
     }
 
     /// The peer runs under a new boot: its digest is not used until that has said where it stands.
@@ -223,7 +223,7 @@ package struct PeerDigests: Sendable {
         count.confirmed += confirmed
         count.denied += denied
         answers[peer] = count
-        guard count.confirmed + count.denied >= Self.judgedAnswers, let rate = views[peer]?.rate.rate else {
+        guard count.confirmed + count.denied >= Self.responsesPerCheck, let rate = views[peer]?.rate.rate else {
             return false
         }
         answers[peer] = nil

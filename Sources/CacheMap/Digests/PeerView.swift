@@ -16,7 +16,7 @@ struct PeerView: Sendable {
     var isConfirmed = true
     var isLive = true
     /// Counts the owners that went down, up to this one; 0 before it did.
-    var downOrder: UInt64 = 0
+    var downSequence: UInt64 = 0
     private(set) var pages: PageTable
     /// Short hashes that came (true) or went since the pages.
     private(set) var changes: [UInt32: Bool] = [:]
@@ -43,7 +43,7 @@ struct PeerView: Sendable {
     var hasGap: Bool { !waiting.isEmpty }
 
     func mayHold(_ hash: UInt64) -> Bool {
-        if !changes.isEmpty, let came = changes[MapDelta.short(hash)] { return came }
+        if !changes.isEmpty, let wasAdded = changes[MapDelta.short(hash)] { return wasAdded }
         return pages.mayContain(hash)
     }
 

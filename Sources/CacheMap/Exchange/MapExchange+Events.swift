@@ -49,9 +49,9 @@ extension MapExchange {
         case save(SavedPosition)
         /// Deliver `.timer` at this instant. Replaces the former wake.
         case wake(at: MonotonicInstant)
-        case asked(HoldingQuery, by: PeerID)
-        case answered(HaveAnswer, by: PeerID)
-        case notice(MapNotice)
+        case asked(HaveQuery, by: PeerID)
+        case answered(HaveResponse, by: PeerID)
+        case notice(MapWarning)
     }
 
     /// Names one outgoing stream.
@@ -61,7 +61,7 @@ extension MapExchange {
 }
 
 /// What an operator should know.
-package enum MapNotice: Hashable, Sendable {
+package enum MapWarning: Hashable, Sendable {
     case malformed(from: PeerID, CodecError)
     /// Pages that do not cover the hash space, or more than a peer may have.
     case refused(from: PeerID)

@@ -72,16 +72,16 @@ package struct MapExchange: Sendable {
     var clusterSize = 1
     var resizeAt: MonotonicInstant?
     var differences = RootDifferences()
-    var summaryTurn = 0
+    var summaryOffset = 0
     private var root: UInt32 = 0
-    private var armedAt: MonotonicInstant?
+    private var wakeAt: MonotonicInstant?
 
     package init(selfID: PeerID, own: CacheMapDigest, hashKey: MapHashKey, settings: Settings = Settings()) {
         self.selfID = selfID
         self.own = own
         self.settings = settings
         digests = PeerDigests(hashKey: hashKey)
-        root = own.position.isUntouched ? 0 : own.position.contribution(of: selfID)
+        root = own.position.isInitial ? 0 : own.position.contribution(of: selfID)
     }
 
     /// This exchange with the counters and the stream numbers of the one that it replaces, whose answers may still come.
@@ -118,19 +118,19 @@ package struct MapExchange: Sendable {
         case .fetchEnded(let id): fetchEnded(id, at: now)
         case .requested(let token, let bytes): request(token, bytes, at: now)
         case .timer:
-            armedAt = nil
+            wakeAt = nil
             if let due = flushAt, due <= now { flush(at: now) }
             if let due = resizeAt, due <= now { resize(at: now) }
         case .answered(let peer, let confirmed, let denied):
             if digests.note(confirmed: confirmed, denied: denied, by: peer) {
                 counters.unreliable += 1
                 effects.append(.notice(.unreliable(peer)))
-                want(peer, isWhole: true, after: .zero, at: now)
+                scheduleRepair(peer, isWhole: true, after: .zero, at: now)
             }
         }
         startFetches(at: now)
         updateRoot()
-        arm(at: now)
+        scheduleWake(at: now)
         return effects
     }
 
@@ -194,7 +194,7 @@ package struct MapExchange: Sendable {
         if !isLive, let id = fetch(from: peer) { abandon(id) }
         digests.setLive(peer, isLive)
         if before.bootID != 0, bootID > before.bootID { digests.setRestarted(peer) }
-        if isLive { want(peer, after: spread(peer, within: settings.period / 2), at: now) }
+        if isLive { scheduleRepair(peer, after: jitter(peer, within: settings.period / 2), at: now) }
     }
 
     /// Forgets the member that has been down for longest, with its digest; false when all are up.
@@ -218,7 +218,7 @@ package struct MapExchange: Sendable {
         guard resizeAt == nil else { return }
         resizeAt =
             now + settings.period * Self.resizePeriods
-            + spread(selfID, within: settings.period * Self.resizeSpreadPeriods)
+            + jitter(selfID, within: settings.period * Self.resizeSpreadPeriods)
     }
 
     private mutating func resize(at now: MonotonicInstant) {
@@ -232,7 +232,7 @@ package struct MapExchange: Sendable {
     }
 
     /// A wait that differs from node to node and from peer to peer.
-    func spread(_ peer: PeerID, within limit: Duration) -> Duration {
+    func jitter(_ peer: PeerID, within limit: Duration) -> Duration {
         let share = SplitMix64.mix(peer.rawValue ^ SplitMix64.mix(selfID.rawValue)) >> 44
         return .nanoseconds(Int64(Double(share) / Double(1 << 20) * Double(limit.nanoseconds)))
     }
@@ -249,7 +249,7 @@ package struct MapExchange: Sendable {
     /// The roots of all live nodes' digests, by the top bits of the owner's mixed id.
     func bucketRoots() -> [UInt32] {
         var roots = [UInt32](repeating: 0, count: DigestMessage.bucketCount)
-        for summary in summaries() where !summary.position.isUntouched {
+        for summary in summaries() where !summary.position.isInitial {
             roots[Self.bucket(of: summary.owner)] ^= summary.position.contribution(of: summary.owner)
         }
         return roots
@@ -268,7 +268,7 @@ package struct MapExchange: Sendable {
         return known
     }
 
-    private mutating func arm(at now: MonotonicInstant) {
+    private mutating func scheduleWake(at now: MonotonicInstant) {
         var soonest = flushAt
         func consider(_ instant: MonotonicInstant?) {
             guard let instant else { return }
@@ -280,8 +280,8 @@ package struct MapExchange: Sendable {
                 if let repair = peer.repair, repair.fetch == nil { consider(repair.dueAt) }
             }
         }
-        guard let soonest, soonest != armedAt else { return }
-        armedAt = max(soonest, now)
+        guard let soonest, soonest != wakeAt else { return }
+        wakeAt = max(soonest, now)
         effects.append(.wake(at: max(soonest, now)))
     }
 
@@ -292,13 +292,13 @@ package struct MapExchange: Sendable {
             switch try DigestMessage(decoding: bytes) {
             case .delta(let delta):
                 counters.deltasReceived += 1
-                guard isFollowed(peer) else { return }
+                guard isTracked(peer) else { return }
                 let outcome = digests.apply(delta, from: peer)
                 if outcome == .behind { counters.gaps += 1 }
                 let target = MapPosition(epoch: delta.epoch, sequence: delta.sequence, root: 0)
                 follow(outcome, peer, target: target, at: now)
             case .moved(let position):
-                guard isFollowed(peer) else { return }
+                guard isTracked(peer) else { return }
                 follow(digests.observe(position, of: peer), peer, target: position, at: now)
             default: throw .invalid(field: "digest record")
             }
@@ -309,7 +309,7 @@ package struct MapExchange: Sendable {
 
     /// A digest is begun and kept up only for a member that is up: one that was forgotten would come back with a late
     /// record, and nobody would say that it is down.
-    private func isFollowed(_ peer: PeerID) -> Bool { peers[peer]?.isLive == true }
+    private func isTracked(_ peer: PeerID) -> Bool { peers[peer]?.isLive == true }
 
     mutating func direct(_ bytes: [UInt8], from peer: PeerID, at now: MonotonicInstant) {
         do throws(CodecError) {
@@ -334,8 +334,8 @@ package struct MapExchange: Sendable {
         }.sorted { $0.owner < $1.owner }
         guard !differing.isEmpty else { return }
         let count = min(differing.count, DigestMessage.summaries(fitting: settings.datagramBytesMax))
-        let start = differing.count > count ? summaryTurn % differing.count : 0
-        summaryTurn += count
+        let start = differing.count > count ? summaryOffset % differing.count : 0
+        summaryOffset += count
         let chosen = (0..<count).map { differing[(start + $0) % differing.count] }
         effects.append(.direct(DigestMessage.summaries(chosen).encoded(), to: peer))
     }
@@ -345,7 +345,7 @@ package struct MapExchange: Sendable {
     /// Notes that something of the digest of `peer` is missing.
     ///
     /// A little later it may have come by itself.
-    mutating func want(
+    mutating func scheduleRepair(
         _ peer: PeerID, target: MapPosition? = nil, isWhole: Bool = false, after delay: Duration,
         at now: MonotonicInstant
     ) {
@@ -363,13 +363,13 @@ package struct MapExchange: Sendable {
         case .applied, .ignored: break
         case .behind:
             // Records of gossip overtake each other: the missing one is mostly on its way.
-            want(peer, target: target, after: settings.period / 4, at: now)
-        case .unusable(.unknown): want(peer, target: target, after: spread(peer, within: settings.period / 2), at: now)
-        case .unusable(.full): want(peer, isWhole: true, after: .zero, at: now)
+            scheduleRepair(peer, target: target, after: settings.period / 4, at: now)
+        case .unusable(.unknown): scheduleRepair(peer, target: target, after: jitter(peer, within: settings.period / 2), at: now)
+        case .unusable(.full): scheduleRepair(peer, isWhole: true, after: .zero, at: now)
         case .unusable(.damaged):
             counters.damaged += 1
             effects.append(.notice(.damaged(peer)))
-            want(peer, isWhole: true, after: .zero, at: now)
+            scheduleRepair(peer, isWhole: true, after: .zero, at: now)
         case .unusable(.refused):
             counters.refused += 1
             effects.append(.notice(.refused(from: peer)))
@@ -457,7 +457,7 @@ package struct MapExchange: Sendable {
         let isOpen = repair.target.flatMap { target in digests.position(of: peer)?.isBehind(target) } ?? false
         let hasGap = digests.views[peer]?.hasGap == true
         peers[peer]?.repair = nil
-        if isOpen || hasGap { want(peer, target: repair.target, after: settings.period, at: now) }
+        if isOpen || hasGap { scheduleRepair(peer, target: repair.target, after: settings.period, at: now) }
     }
 
     private mutating func failed(_ id: FetchID, _ peer: PeerID, at now: MonotonicInstant) {

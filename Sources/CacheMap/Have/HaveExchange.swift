@@ -5,9 +5,9 @@ package import ClusterModel
 /// A pure state machine: hand in answers and the time, carry out what comes back.
 package struct HaveExchange: Sendable {
     package enum Effect: Sendable, Hashable {
-        case send(HoldingQuery, to: PeerID)
+        case send(HaveQuery, to: PeerID)
         /// The peer's exact word on one question.
-        case answered(QuestionID, HaveAnswer, by: PeerID)
+        case answered(QuestionID, HaveResponse, by: PeerID)
         /// No answer in time, or the question is too big for a datagram: ask by stream.
         case unanswered(QuestionID, by: PeerID)
     }
@@ -17,18 +17,18 @@ package struct HaveExchange: Sendable {
         package let number: UInt32
     }
 
-    private struct Question: Sendable {
+    private struct Query: Sendable {
         var peer: PeerID
         var keys: [CacheKey]
         var deadline: MonotonicInstant
     }
 
     /// A datagram's answer is waited for this long: four round trips of a slow link, or a busy loop.
-    package static let answerLimit: Duration = .milliseconds(100)
+    package static let responseTimeout: Duration = .milliseconds(100)
     /// Questions under way; beyond it streams are used.
-    package static let questionsMax = 1_024
+    package static let queriesMax = 1_024
 
-    private var questions: [UInt32: Question] = [:]
+    private var queries: [UInt32: Query] = [:]
     private var number: UInt32
 
     /// `first` differs from start to start, so that a late answer to the former process is not taken for one to this.
@@ -40,30 +40,30 @@ package struct HaveExchange: Sendable {
     ) -> (QuestionID, [Effect]) {
         number &+= 1
         let id = QuestionID(number: number)
-        let request = HoldingQuery(number: number, keys: keys)
-        let fits = keys.count <= HoldingQuery.keysPerDatagramMax && request.byteCount <= datagramBytesMax
-        guard fits, questions.count < Self.questionsMax else { return (id, [.unanswered(id, by: peer)]) }
-        precondition(questions[number] == nil, "question \(number) to \(peer): another of that number is under way")
-        questions[number] = Question(peer: peer, keys: keys, deadline: now + Self.answerLimit)
+        let request = HaveQuery(number: number, keys: keys)
+        let fits = keys.count <= HaveQuery.keysPerDatagramMax && request.byteCount <= datagramBytesMax
+        guard fits, queries.count < Self.queriesMax else { return (id, [.unanswered(id, by: peer)]) }
+        precondition(queries[number] == nil, "question \(number) to \(peer): another of that number is under way")
+        queries[number] = Query(peer: peer, keys: keys, deadline: now + Self.responseTimeout)
         return (id, [.send(request, to: peer)])
     }
 
     /// An answer that came: only the one who was asked can give it, once, and about as many keys.
-    package mutating func answered(_ answer: HaveAnswer, by peer: PeerID) -> [Effect] {
-        guard let question = questions[answer.number], question.peer == peer,
-            question.keys.count == answer.sizes.count
+    package mutating func answered(_ answer: HaveResponse, by peer: PeerID) -> [Effect] {
+        guard let query = queries[answer.number], query.peer == peer,
+            query.keys.count == answer.sizes.count
         else { return [] }
-        questions[answer.number] = nil
+        queries[answer.number] = nil
         return [.answered(QuestionID(number: answer.number), answer, by: peer)]
     }
 
     /// Gives up what is overdue.
     package mutating func expire(at now: MonotonicInstant) -> [Effect] {
-        let overdue = questions.filter { $0.value.deadline <= now }.sorted { $0.key < $1.key }
-        for (number, _) in overdue { questions[number] = nil }
+        let overdue = queries.filter { $0.value.deadline <= now }.sorted { $0.key < $1.key }
+        for (number, _) in overdue { queries[number] = nil }
         return overdue.map { .unanswered(QuestionID(number: $0.key), by: $0.value.peer) }
     }
 
     /// When `expire` is to be called next.
-    package var nextAt: MonotonicInstant? { questions.values.map(\.deadline).min() }
+    package var nextAt: MonotonicInstant? { queries.values.map(\.deadline).min() }
 }

@@ -2,7 +2,7 @@ package import ClusterModel
 internal import OCI
 
 /// "Do you really hold these?": exact cache keys, before anyone relies on a digest's hit.
-package struct HoldingQuery: Hashable, Sendable {
+package struct HaveQuery: Hashable, Sendable {
     /// Chosen by the requester; the answer repeats it.
     package var number: UInt32
     package var keys: [CacheKey]
@@ -51,7 +51,7 @@ package struct HoldingQuery: Hashable, Sendable {
 }
 
 /// The exact answer to a `HoldingQuery`, key by key in its order.
-package struct HaveAnswer: Hashable, Sendable {
+package struct HaveResponse: Hashable, Sendable {
     package var number: UInt32
     /// Bytes of the result's layers for a key that is held, nil for one that is not.
     package var sizes: [UInt64?]
@@ -60,7 +60,7 @@ package struct HaveAnswer: Hashable, Sendable {
     package var queued: UInt16
 
     package init(number: UInt32, sizes: [UInt64?], running: UInt16, queued: UInt16) {
-        precondition(sizes.count <= HoldingQuery.keysMax, "more keys than one message takes")
+        precondition(sizes.count <= HaveQuery.keysMax, "more keys than one message takes")
         self.number = number
         self.sizes = sizes
         self.running = running
@@ -85,7 +85,7 @@ package struct HaveAnswer: Hashable, Sendable {
         number = try reader.read()
         running = try reader.read()
         queued = try reader.read()
-        let count = try reader.readVarint("keys", limit: HoldingQuery.keysMax)
+        let count = try reader.readVarint("keys", limit: HaveQuery.keysMax)
         let bitmap = try reader.read(count: (count + 7) / 8)
         sizes = []
         sizes.reserveCapacity(count)

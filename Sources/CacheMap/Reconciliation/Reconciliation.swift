@@ -9,11 +9,11 @@ internal import OCI
 /// apart. A result only ever gives way to one of lower rank, so all end with the least.
 package struct Reconciliation: Sendable {
     /// A member may be out of reach this long before it is suspected: probes and questions have their time-outs.
-    package static let marginSeconds: Int64 = 60
+    package static let clockMarginSeconds: Int64 = 60
     /// Comparisons with one peer that may fail in a row.
     package static let attemptsMax = 20
     /// Members whose absence is remembered; beyond it, the longest absence is forgotten.
-    package static let awayMax = 4_096
+    package static let unreachableMax = 4_096
 
     /// Times are Unix seconds of this node's clock.
     package enum Event: Hashable, Sendable {
@@ -23,11 +23,11 @@ package struct Reconciliation: Sendable {
         /// A member is up that was not: it came back, started again, or joined; `started` is when it says that it began.
         case up(PeerID, started: Int64, at: Int64)
         /// A peer has results that rank before this node's.
-        case asked(PeerID, since: Int64)
+        case requested(PeerID, since: Int64)
         case compared(PeerID, number: UInt64)
         case failed(PeerID, number: UInt64)
         /// The pause after a failure is over.
-        case rested(PeerID)
+        case retryDue(PeerID)
     }
 
     package enum Effect: Hashable, Sendable {
@@ -36,7 +36,7 @@ package struct Reconciliation: Sendable {
         /// Only the latest comparison with a peer counts: an earlier one may have looked less far back.
         case compare(PeerID, since: Int64, number: UInt64)
         /// `rested` follows.
-        case rest(PeerID)
+        case scheduleRetry(PeerID)
     }
 
     private struct Comparison: Sendable {
@@ -47,7 +47,7 @@ package struct Reconciliation: Sendable {
 
     /// When this node began.
     private let started: Int64
-    private var away: [PeerID: Int64] = [:]
+    private var unreachable: [PeerID: Int64] = [:]
     private var open: [PeerID: Comparison] = [:]
     private var count: UInt64 = 0
 
@@ -56,12 +56,12 @@ package struct Reconciliation: Sendable {
     package mutating func handle(_ event: Event) -> [Effect] {
         switch event {
         case .suspected(let peer, let now), .died(let peer, let now): leave(peer, at: now)
-        case .refuted(let peer): if open[peer] == nil { away[peer] = nil }
+        case .refuted(let peer): if open[peer] == nil { unreachable[peer] = nil }
         case .up(let peer, let began, let now):
             // Of a member that was never seen: both were there, apart, since the later of their starts.
-            let since = away.removeValue(forKey: peer) ?? min(max(started, began), now)
-            return begin(peer, since: since - Self.marginSeconds)
-        case .asked(let peer, let since): return begin(peer, since: since)
+            let since = unreachable.removeValue(forKey: peer) ?? min(max(started, began), now)
+            return begin(peer, since: since - Self.clockMarginSeconds)
+        case .requested(let peer, let since): return begin(peer, since: since)
         case .compared(let peer, let number): if open[peer]?.number == number { open[peer] = nil }
         case .failed(let peer, let number):
             guard open[peer]?.number == number, let failures = open[peer]?.failures else { return [] }
@@ -70,12 +70,12 @@ package struct Reconciliation: Sendable {
             guard failures + 1 < Self.attemptsMax else {
                 // It may come back in a better state.
                 if let since = open.removeValue(forKey: peer)?.since {
-                    remember(peer, since: since + Self.marginSeconds)
+                    remember(peer, since: since + Self.clockMarginSeconds)
                 }
                 return []
             }
-            return [.rest(peer)]
-        case .rested(let peer): return compare(peer)
+            return [.scheduleRetry(peer)]
+        case .retryDue(let peer): return compare(peer)
         }
         return []
     }
@@ -93,17 +93,17 @@ package struct Reconciliation: Sendable {
 
     private mutating func leave(_ peer: PeerID, at now: Int64) {
         // What could not be compared yet still has to be.
-        let since = open.removeValue(forKey: peer).map { $0.since + Self.marginSeconds } ?? now
-        remember(peer, since: min(since, away[peer] ?? .max))
+        let since = open.removeValue(forKey: peer).map { $0.since + Self.clockMarginSeconds } ?? now
+        remember(peer, since: min(since, unreachable[peer] ?? .max))
     }
 
     private mutating func remember(_ peer: PeerID, since: Int64) {
-        away[peer] = since
-        guard away.count > Self.awayMax, let longest = away.min(by: { ($0.value, $0.key) < ($1.value, $1.key) }) else {
+        unreachable[peer] = since
+        guard unreachable.count > Self.unreachableMax, let longest = unreachable.min(by: { ($0.value, $0.key) < ($1.value, $1.key) }) else {
             return
         }
-        away[longest.key] = nil
-        precondition(away.count == Self.awayMax, "\(away.count) members are away, \(Self.awayMax) at most")
+        unreachable[longest.key] = nil
+        precondition(unreachable.count == Self.unreachableMax, "\(unreachable.count) members are away, \(Self.unreachableMax) at most")
     }
 }
 

@@ -33,8 +33,8 @@ package final class RuntimeCounters: Sendable {
 /// Counts what moves on behalf of one piece of work: a step, an export.
 ///
 /// It travels with the task, so that all that the work calls counts in it, however deep.
-package final class TransferTally: Sendable {
-    @TaskLocal package static var current: TransferTally?
+package final class TransferStats: Sendable {
+    @TaskLocal package static var current: TransferStats?
 
     private let bytes = Mutex(MovedBytes())
 
@@ -57,7 +57,7 @@ package final class TransferTally: Sendable {
 
     /// Runs `body` and says what it moved.
     package static func counting<T>(_ body: () async throws -> T) async rethrows -> (T, MovedBytes) {
-        let tally = TransferTally()
+        let tally = TransferStats()
         let value = try await $current.withValue(tally) { try await body() }
         return (value, tally.value)
     }

@@ -19,7 +19,7 @@ extension Node {
                 if index >= Self.nodesAskedAtOnce { try await group.next() }
                 group.addTask {
                     guard member.isUp else { return try await tell(name, .absent("it is dead")) }
-                    try await service.ask(member, request) { try await tell(name, $0) }
+                    try await service.query(member, request) { try await tell(name, $0) }
                 }
             }
             try await group.waitForAll()

@@ -39,7 +39,7 @@ extension Node: LocalCache {
         let awaited = await coordinator.solver.awaitedHere
         // A large store takes a while: nobody else waits for it.
         return try await BlockingThread.run { [self] in
-            let versions = executing.mounts.versions
+            let versions = executing.mounts.snapshotLayers
             let directories = directoryUsage(contexts, repositories)
             let records =
                 try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
@@ -63,21 +63,21 @@ extension Node: LocalCache {
     }
 
     /// A replicator for `--min-copies`.
-    var minimumCopies: Replicator {
+    var replicator: Replicator {
         Replicator(
-            copies: settings.disk.copiesMin - 1, costMin: settings.disk.copiedCostMin, stores: stores,
+            copies: settings.disk.copiesMin - 1, costMin: settings.disk.replicatedCostMin, stores: stores,
             records: executing.records, digests: peers.digests, dialer: peers.cluster)
     }
 
     /// Lets the disk's keeper see and remove what lies on it.
     func keepDisk() async {
         await executing.disk.start(
-            GarbageCollector.Account(
+            GarbageCollector.Backend(
                 report: { [weak self] in
                     guard let self else { throw CancellationError() }
                     return try await diskUsage()
-                }, promised: { [weak self] in await self?.promised($0) ?? [] },
-                remove: { [weak self] in try await self?.removeUsage($0, promisedUntil: $1, removed: $2) },
+                }, leasedByPeers: { [weak self] in await self?.promised($0) ?? [] },
+                remove: { [weak self] in try await self?.removeUsage($0, leasedUntil: $1, removed: $2) },
                 layerBytes: { [snapshots = stores.snapshots] in snapshots.totals.bytes }))
     }
 
@@ -87,7 +87,7 @@ extension Node: LocalCache {
         let passing = executing.trial.passingLayer
         return try snapshots.list().filter { $0 != passing }.compactMap { layer in
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
-            let known = facts[layer] ?? LayerFacts(bytes: 0, created: created)
+            let known = facts[layer] ?? LayerMetadata(bytes: 0, created: created)
             var usage = CacheUsage(
                 id: layer.hex, kind: known.kind.rawValue, size: snapshots.diskBytes(of: layer),
                 created: created * Self.second)
@@ -96,7 +96,7 @@ extension Node: LocalCache {
             usage.text = known.text
             usage.parents = known.parent.map { [$0.hex] } ?? []
             usage.keepers = keepers[layer] ?? []
-            usage.isInUse = snapshots.isNeeded(layer) || executing.records.isPromised(layer) || awaited.contains(layer)
+            usage.isInUse = snapshots.isNeeded(layer) || executing.records.isLeasedOrEvicting(layer) || awaited.contains(layer)
             return usage
         }
     }
@@ -169,7 +169,7 @@ extension Node: LocalCache {
     ) -> [CacheUsage] {
         let mounts = steps.cacheMounts().map { ($0.name, $0.directory, $0.isInUse, "exec.cachemount", nil as Digest?) }
         let contexts = contexts.map {
-            ($0.name, $0.directory, $0.isInUse, LayerFacts.Kind.localSource.rawValue, $0.layer)
+            ($0.name, $0.directory, $0.isInUse, LayerMetadata.Kind.localSource.rawValue, $0.layer)
         }
         let repositories = repositories.map {
             ($0.name, $0.directory, $0.isInUse, "regular", nil as Digest?)
@@ -227,12 +227,12 @@ extension Node {
     package func removeUsage(
         _ records: [CacheUsage], removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws {
-        try await removeUsage(records, promisedUntil: nil, removed: removed)
+        try await removeUsage(records, leasedUntil: nil, removed: removed)
     }
 
     /// Removes what is not in use; after `promisedUntil` only what does not count on another node's copy.
     func removeUsage(
-        _ records: [CacheUsage], promisedUntil: ContinuousClock.Instant?,
+        _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
         removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws {
         var layers: [(Digest, CacheUsage)] = []
@@ -245,7 +245,7 @@ extension Node {
             }
         }
         guard !layers.isEmpty else { return }
-        try await remove(layers, promisedUntil, removed)
+        try await remove(layers, leasedUntil, removed)
         try await BlockingThread.run { [index = executing.loader.index, snapshots = stores.snapshots] in
             index.forgetLayers { snapshots.contains($0) }
         }
@@ -269,11 +269,11 @@ extension Node {
 
     /// Removes layers with their records, except those that are served, built on, awaited or promised to a peer.
     private func remove(
-        _ wanted: [(layer: Digest, usage: CacheUsage)], _ promisedUntil: ContinuousClock.Instant?,
+        _ wanted: [(layer: Digest, usage: CacheUsage)], _ leasedUntil: ContinuousClock.Instant?,
         _ removed: (CacheUsage) async throws -> Void
     ) async throws {
-        let condemned = executing.records.condemn(await unneeded(wanted.map(\.layer)))
-        defer { executing.records.finishCollection(of: condemned) }
+        let condemned = executing.records.beginEviction(await unneeded(wanted.map(\.layer)))
+        defer { executing.records.finishEviction(of: condemned) }
         // Nobody finds them from here on, but somebody may just have done so.
         if stores.blobs.isInWork { try await Task.sleep(for: settings.process.evictionDelay) }
         let layers = await unneeded(condemned)
@@ -284,7 +284,7 @@ extension Node {
             try layers.flatMap { try stores.records.keys(using: $0) }
                 + stores.records.keysWithoutLayers(onlyStale: !isLast))
         await peers.digests.remove(try keys.flatMap { try [$0] + stores.records.aliases(of: $0) })
-        do { try await remove(layers, usages, keys, isLast: isLast, promisedUntil, removed) } catch {
+        do { try await remove(layers, usages, keys, isLast: isLast, leasedUntil, removed) } catch {
             // Whoever was to hear of it has gone: what is left is there for the other nodes again.
             try await announceAgain(keys)
             throw error
@@ -295,15 +295,15 @@ extension Node {
     /// Removes layers whose keys other nodes are no longer told of.
     private func remove(
         _ layers: [Digest], _ usages: [Digest: CacheUsage], _ keys: Set<CacheKey>, isLast: Bool,
-        _ promisedUntil: ContinuousClock.Instant?, _ removed: (CacheUsage) async throws -> Void
+        _ leasedUntil: ContinuousClock.Instant?, _ removed: (CacheUsage) async throws -> Void
     ) async throws {
         if !keys.isEmpty, !peers.cluster.livePeers.isEmpty { try await Task.sleep(for: peers.gossipPeriod) }
         // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removedAtOnce) {
-            let isPromised = promisedUntil.map { ContinuousClock.now < $0 } ?? true
+            let isLeasedOrEvicting = leasedUntil.map { ContinuousClock.now < $0 } ?? true
             let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removedAtOnce)]))
-                .filter { isPromised || usages[$0]?.isElsewhere != true }
+                .filter { isLeasedOrEvicting || usages[$0]?.isElsewhere != true }
             let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
             for layer in gone {
                 if let usage = usages[layer] { try await removed(usage) }
@@ -385,12 +385,12 @@ extension Node {
         let unsized = try root.stores.snapshots.recount()
         for start in stride(from: 0, to: unsized.count, by: Self.readAtOnce) {
             let some = unsized[start..<min(unsized.count, start + Self.readAtOnce)]
-            try root.stores.records.learn(
+            try root.stores.records.addMetadata(
                 some.compactMap { layer in
                     guard let created = root.stores.snapshots.created(layer),
                         let bytes = try? root.stores.snapshots.bytes(of: layer)
                     else { return nil }
-                    return (layer, LayerFacts(bytes: bytes, created: created))
+                    return (layer, LayerMetadata(bytes: bytes, created: created))
                 })
             try await Task.sleep(for: Self.readPause)
         }

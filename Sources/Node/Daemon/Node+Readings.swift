@@ -27,7 +27,7 @@ extension Node {
     /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
     package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
         guard let (free, total) = FileSystem.space(at: settings.root) else { return nil }
-        let ceiling = settings.disk.ceiling(on: total, share: total).bytesMax ?? total
+        let ceiling = settings.disk.hardLimit(on: total, share: total).bytesMax ?? total
         let policies = settings.disk.policies(on: total).filter { $0.filters.isEmpty && $0.keepDuration == 0 }.map(
             \.bytesMax
         ).filter { $0 > 0 }

@@ -128,7 +128,7 @@ package final class Node: Sendable {
         let store = try HistoryStore(
             root: stores.root + "/history",
             limits: settings.history, logger: logger)
-        store.observeDamage { [integrity = executing.integrity] in integrity.note(.blob, $0) }
+        store.observeDamage { [integrity = executing.integrity] in integrity.recordCorruption(.blob, $0) }
         let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in orphans.stop(of: $0) }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in
@@ -161,7 +161,7 @@ package final class Node: Sendable {
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
         live.show(self)
-        if let damage = root.recordsDamage { executing.integrity.note(.records, damage) }
+        if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.audience.fulfil(live)
         await keepDisk()
         await closePorts()
@@ -182,7 +182,7 @@ package final class Node: Sendable {
         let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
         jobs.start { [executing] in await executing.fitness.watch(report) }
         if settings.disk.copiesMin > 1 {
-            jobs.start { [replicator = minimumCopies, counters = executing.counters, logger] in
+            jobs.start { [replicator = replicator, counters = executing.counters, logger] in
                 await replicator.run(counters: counters, logger: logger)
             }
         }

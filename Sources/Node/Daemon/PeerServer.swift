@@ -154,9 +154,9 @@ struct PeerServer: Sendable {
     }
 
     /// A question by datagram.
-    func answer(_ request: HoldingQuery) -> HaveAnswer {
+    func answer(_ request: HaveQuery) -> HaveResponse {
         let load = executing.slots.current
-        return HaveAnswer(
+        return HaveResponse(
             number: request.number, sizes: request.keys.map { executing.records.bytes(of: $0) },
             running: UInt16(clamping: load.running), queued: UInt16(clamping: load.queued))
     }
@@ -199,7 +199,7 @@ struct PeerServer: Sendable {
         do {
             response.digest = Data(
                 try await executing.integrity.checking { try contents.digest(chain, selections) }.bytes)
-        } catch let error where error is SnapshotError || error is DamagedData {
+        } catch let error where error is SnapshotError || error is CorruptDataError {
             // This node lacks the tree: the requester goes on to another holder.
             throw error
         } catch {

@@ -69,9 +69,9 @@ struct RootCheck {
             )
         }
         let free = UInt64(status.f_bavail) * UInt64(status.f_frsize)
-        guard free < DiskMark.lowBytes else { return }
+        guard free < DiskWatermark.lowBytes else { return }
         logger.warning(
-            "the disk of \(root) has \(free) bytes free: until it has \(DiskMark.wellBytes), steps go to other nodes; free space or run `peerbuild prune --node NODE`"
+            "the disk of \(root) has \(free) bytes free: until it has \(DiskWatermark.recoveredBytes), steps go to other nodes; free space or run `peerbuild prune --node NODE`"
         )
     }
 

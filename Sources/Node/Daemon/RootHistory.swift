@@ -9,7 +9,7 @@ struct RootHistory {
 
     /// The name of the node that used the directory last, or uses it now; nil if none has written it down.
     var lastName: String? {
-        KernelText.content(of: root + "/name")?.split(separator: "\n").first.map { String($0.prefix(64)) }
+        KernelFile.content(of: root + "/name")?.split(separator: "\n").first.map { String($0.prefix(64)) }
     }
 
     /// Refuses layers that this version would drop though they may be good: those of a newer or an unknown format.
@@ -19,7 +19,7 @@ struct RootHistory {
         let (path, known) = (root + "/snapshots/format", Int(LayerManifest.formatVersion))
         // The first format had no such file.
         guard FileManager.default.fileExists(atPath: path) else { return }
-        let text = KernelText.content(of: path) ?? ""
+        let text = KernelFile.content(of: path) ?? ""
         guard let found = Int(text.dropLast()), text == "\(found)\n", found > 0 else {
             let layers = (try? FileManager.default.contentsOfDirectory(atPath: root + "/snapshots/layers")) ?? []
             guard !layers.isEmpty else { return }

@@ -62,10 +62,10 @@ package final class CheckpointReplicator: Sendable {
     /// Whether a node keeps all of the batch now.
     private func give(_ batch: CheckpointPolicy.Batch) async -> Bool {
         // A result that outlived its writes to a cache mount would keep its step from writing them again.
-        let giver = MountGiver(mounts)
-        await giver.pass(only: usedMounts.withLock(\.self))
-        guard await giver.left == 0 else { return false }
-        return await CopyCall.checkpoint(
+        let giver = MountReplicator(mounts)
+        await giver.runPass(only: usedMounts.withLock(\.self))
+        guard await giver.remaining == 0 else { return false }
+        return await ReplicationClient.checkpoint(
             batch.keys, of: build, bytesMax: batch.bytesMax, from: store, dialer: executor.dialer)
     }
 }

@@ -84,7 +84,7 @@ package struct ExecutionParts: Sendable {
         slots = Slots(
             count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
             memory: { [group = steps.controlGroup] in
-                StepMemory(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
+                StepMemory(below: group.path, isUnified: group.isUnified, KernelFile.content(of:))
             })
         records = RecordIndex(
             store: stores.records, snapshots: snapshots, digests: digests,
@@ -92,7 +92,7 @@ package struct ExecutionParts: Sendable {
                 store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
             dialer: cluster, counters: counters, logger: logger)
         integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
-        leases = LeaseRenewal(dialer: cluster, period: settings.leaseRenewalPeriod, logger: logger)
+        leases = LeaseRenewal(dialer: cluster, interval: settings.leaseRenewalPeriod, logger: logger)
         fetcher = LayerFetcher(
             snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
             integrity: integrity, disk: disk, logger: logger)
@@ -104,7 +104,7 @@ package struct ExecutionParts: Sendable {
         let resolutions = ResolutionCache()
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
-            standing: fetcher.standing, hasClusterKey: settings.hasClusterKey, logger: logger)
+            standing: fetcher.reputation, hasClusterKey: settings.hasClusterKey, logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },

@@ -16,7 +16,7 @@ final class SimulatedStore {
     }
 
     /// As `RecordIndex` and `LeaseRenewal` have them.
-    private static let leaseTime = Duration.seconds(30)
+    private static let leaseTTL = Duration.seconds(30)
     static let renewalPeriod = Duration.seconds(8)
     /// As `LayerPuller` has it.
     private static let holdersMax = 4
@@ -100,7 +100,7 @@ final class SimulatedStore {
     private func lease(_ number: Int, until use: MonotonicInstant) {
         guard let held = layers[number] else { return }
         layers[number] = Held(
-            id: held.id, lastUsed: world.now, leasedUntil: max(held.leasedUntil, use + Self.leaseTime))
+            id: held.id, lastUsed: world.now, leasedUntil: max(held.leasedUntil, use + Self.leaseTTL))
     }
 
     private func insert(_ layer: LayerDescriptor) {
@@ -178,7 +178,7 @@ final class SimulatedStore {
         var search = EvictionPlanner(report, limits, for: bytes, isUrgent: bytes > free, now: world.now.nanoseconds)
         while let step = try? search.next() {
             switch step {
-            case .ask(let things): search.answered(things, promised: Set(things.filter(isPromised).map(\.id)))
+            case .ask(let things): search.answered(things, promised: Set(things.filter(isLeasedOrEvicting).map(\.id)))
             case .found(let plan, _):
                 let numbers = plan.removals.compactMap { Int($0.id) }
                 world.audit.note(removalOf: Set(numbers), at: node)
@@ -191,7 +191,7 @@ final class SimulatedStore {
         preconditionFailure("the usual limits have a filter that cannot be read")
     }
 
-    private func isPromised(_ thing: CacheUsage) -> Bool {
+    private func isLeasedOrEvicting(_ thing: CacheUsage) -> Bool {
         guard let number = Int(thing.id),
             let keeper = thing.keepers.map({ world[$0] }).first(where: {
                 node.reaches($0) && $0.store.holds(number: number)

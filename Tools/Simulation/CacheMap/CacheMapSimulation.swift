@@ -40,7 +40,7 @@ package struct CacheMapSimulation: Sendable {
     package internal(set) var bootEpochs: [UInt32] = []
     package private(set) var watches: [Watch] = []
     package private(set) var streamBytes = 0
-    package private(set) var notices: [MapNotice] = []
+    package private(set) var notices: [MapWarning] = []
     private var wakes: [UInt64] = []
     private var heap = EventHeap<Happening>()
     private let digestSettings: CacheMapDigest.Settings

@@ -9,7 +9,7 @@ internal import Wire
 /// Drives the cache map: records and datagrams of gossip, streams and a timer in, effects out.
 package actor CacheMapShell {
     /// What this node says when it is asked for exact keys.
-    package typealias Answerer = @Sendable (HoldingQuery) async -> HaveAnswer
+    package typealias Answerer = @Sendable (HaveQuery) async -> HaveResponse
 
     /// Makes the exchange of this node: from the map key, the epoch, the cluster's size and where the last run stood.
     package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
@@ -235,7 +235,7 @@ package actor CacheMapShell {
 
     private func expireQuestions() { perform(questions.expire(at: now)) }
 
-    private func answer(_ request: HoldingQuery, to peer: PeerID) {
+    private func answer(_ request: HaveQuery, to peer: PeerID) {
         guard let answerer else { return }
         jobs.start {
             let answer = await answerer(request)
@@ -243,7 +243,7 @@ package actor CacheMapShell {
         }
     }
 
-    private func send(_ answer: HaveAnswer, to peer: PeerID) {
+    private func send(_ answer: HaveResponse, to peer: PeerID) {
         outgoingFeed.yield(.direct(DigestMessage.haveAnswer(answer).encoded(), peer))
     }
 
@@ -270,7 +270,7 @@ package actor CacheMapShell {
         }
     }
 
-    private func log(_ notice: MapNotice) {
+    private func log(_ notice: MapWarning) {
         func log(_ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata) {
             warnings.log(text, to: logger, level, text, metadata)
         }

@@ -35,7 +35,7 @@ package struct HaveQuestions: Sendable {
         var rest = (gathered.removeValue(forKey: peer) ?? [])[...]
         var effects: [HaveExchange.Effect] = []
         while !rest.isEmpty {
-            let some = rest.prefix(HoldingQuery.keysPerDatagram(bytes: datagramBytesMax - DigestMessage.tagBytes))
+            let some = rest.prefix(HaveQuery.keysPerDatagram(bytes: datagramBytesMax - DigestMessage.tagBytes))
             guard !some.isEmpty else {
                 for item in rest { item.waiter.resume(returning: nil) }
                 return effects
@@ -49,14 +49,14 @@ package struct HaveQuestions: Sendable {
         return effects
     }
 
-    mutating func answered(_ answer: HaveAnswer, by peer: PeerID) -> [HaveExchange.Effect] {
+    mutating func answered(_ answer: HaveResponse, by peer: PeerID) -> [HaveExchange.Effect] {
         exchange.answered(answer, by: peer)
     }
 
     mutating func expire(at now: MonotonicInstant) -> [HaveExchange.Effect] { exchange.expire(at: now) }
 
     /// Hands the answer out; returns how many keys were confirmed and denied.
-    mutating func finish(_ id: HaveExchange.QuestionID, _ answer: HaveAnswer) -> (confirmed: Int, denied: Int) {
+    mutating func finish(_ id: HaveExchange.QuestionID, _ answer: HaveResponse) -> (confirmed: Int, denied: Int) {
         let waiters = waiting.removeValue(forKey: id) ?? []
         for (waiter, bytes) in zip(waiters, answer.sizes) {
             waiter.resume(returning: Answer(bytes: bytes, load: Int(answer.running) + Int(answer.queued)))

@@ -16,10 +16,10 @@ internal import Worker
 /// What goes is `GCPlan`'s decision, and when it is time `DiskGauge`'s.
 package actor GarbageCollector {
     /// What it looks at and removes from.
-    package struct Account: Sendable {
+    package struct Backend: Sendable {
         var report: @Sendable () async throws -> DiskUsageReport
         /// The names of those things that other nodes keep for `RecordIndex.leaseTime`, by their own word.
-        var promised: @Sendable ([CacheUsage]) async -> Set<String>
+        var leasedByPeers: @Sendable ([CacheUsage]) async -> Set<String>
         /// What came into use since the report stays, and what other nodes have promised if that is too long ago; each thing
         /// that is gone is told.
         var remove: Removal
@@ -29,44 +29,44 @@ package actor GarbageCollector {
         package typealias Listener = @Sendable (CacheUsage) async throws -> Void
         /// Nothing counts on another node's copy without an instant for the end of its promise.
         package typealias Removal =
-            @Sendable ([CacheUsage], _ promisedUntil: ContinuousClock.Instant?, @escaping Listener) async throws -> Void
+            @Sendable ([CacheUsage], _ leasedUntil: ContinuousClock.Instant?, @escaping Listener) async throws -> Void
 
         /// Neither may block: whoever asks for room waits for this actor.
         package init(
             report: @escaping @Sendable () async throws -> DiskUsageReport,
-            promised: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal,
+            leasedByPeers: @escaping @Sendable ([CacheUsage]) async -> Set<String>, remove: @escaping Removal,
             layerBytes: @escaping @Sendable () -> Int64 = { 0 }
         ) {
             self.report = report
-            self.promised = promised
+            self.leasedByPeers = leasedByPeers
             self.remove = remove
             self.layerBytes = layerBytes
         }
     }
 
     /// Room that somebody asks for.
-    private struct Wish {
+    private struct SpaceRequest {
         var bytes: Int64 = 0
         /// Whether work has failed for want of it.
         var isUrgent = false
     }
 
     /// Longest wait of work for room; then it begins all the same, and the disk has the last word.
-    private static let patience = Duration.seconds(30)
+    private static let reclaimTimeout = Duration.seconds(30)
     /// The same of work that has failed for want of it.
-    private static let urgentPatience = Duration.seconds(300)
+    private static let urgentReclaimTimeout = Duration.seconds(300)
     /// Between two looks at the free space and at whether the policies are due.
-    private static let lookPeriod = Duration.seconds(1)
+    private static let pollInterval = Duration.seconds(1)
     /// A removal may free less than planned, as with files that other things have too: then it goes on.
     private static let roundsMax = 4
     /// What counts on other nodes' copies goes within this time after they were asked, or stays.
-    private static let promiseTime = RecordIndex.leaseTime - .seconds(5)
+    private static let peerLeaseTTL = RecordIndex.leaseTTL - .seconds(5)
     /// So many times the room that was there gets work that found the disk full.
-    private static let growth: Int64 = 4
+    private static let retryGrowthFactor: Int64 = 4
     /// With less than this more another attempt would end as the last one.
     private static let gainMin: Int64 = 16 << 20
     /// Between two words on a disk on which nothing more can go.
-    private static let warningPeriod: Int64 = 600_000_000_000
+    private static let warningInterval: Int64 = 600_000_000_000
 
     private let limits: DiskLimits
     private let path: String
@@ -75,13 +75,13 @@ package actor GarbageCollector {
     private let meters: Meters
     /// The file system's bytes; nil when it cannot be asked.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
-    private(set) var account: Account?
-    private var gauge = DiskGauge()
+    private(set) var backend: Backend?
+    private var tracker = DiskUsageTracker()
     /// Fulfilled when the running collection ends; nil while none is running.
     private var collection: Promise<Void>?
     /// The most that anybody asked for since the last collection began.
-    private var wanted = Wish()
-    private var warned: Int64?
+    private var pending = SpaceRequest()
+    private var lastWarning: Int64?
     /// The size of each cache mount when no step last used it.
     private var idleMountBytes: [String: Int64] = [:]
 
@@ -99,13 +99,13 @@ package actor GarbageCollector {
     }
 
     /// Lets it remove things from now on.
-    package func start(_ account: Account) { self.account = account }
+    package func start(_ backend: Backend) { self.backend = backend }
 
     /// Follows the policies, and makes room while work writes, until the task is cancelled.
     package func run() async {
         while !Task.isCancelled {
-            if gauge.isDue(at: Self.now) || lacksRoom(for: 0) { begin() }
-            do { try await Task.sleep(for: Self.lookPeriod) } catch { return }
+            if tracker.isDue(at: Self.now) || needsSpace(for: 0) { begin() }
+            do { try await Task.sleep(for: Self.pollInterval) } catch { return }
         }
     }
 
@@ -118,7 +118,7 @@ package actor GarbageCollector {
     package var stepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first account of a large store takes a while.
-        let cache = gauge.total(whenFree: free) ?? account?.layerBytes() ?? 0
+        let cache = tracker.total(whenFree: free) ?? backend?.layerBytes() ?? 0
         return limits.stepLimit(on: total, share: min(total, cache + free))
     }
 
@@ -126,54 +126,54 @@ package actor GarbageCollector {
     ///
     /// Nearly always at once: only a disk near its limits is looked at closely. Nothing goes for what no disk of this size
     /// can take, as a peer may say anything of a layer.
-    package func makeRoom(for bytes: Int64 = 0) async {
-        gauge.noteWork()
-        guard lacksRoom(for: bytes) else { return }
-        _ = try? await withTimeLimit(Self.patience) {
-            await self.collect(for: Wish(bytes: bytes))
+    package func reclaimSpace(for bytes: Int64 = 0) async {
+        tracker.recordActivity()
+        guard needsSpace(for: bytes) else { return }
+        _ = try? await withTimeLimit(Self.reclaimTimeout) {
+            await self.collect(for: SpaceRequest(bytes: bytes))
             // It may have been under way already, for less.
-            if await self.lacksRoom(for: bytes) { await self.collect(for: Wish(bytes: bytes)) }
+            if await self.needsSpace(for: bytes) { await self.collect(for: SpaceRequest(bytes: bytes)) }
         }
     }
 
     /// Makes room for a copy of another node's result; false when `bytes` do not fit below the ceiling then.
-    package func makeRoom(forCopyOf bytes: Int64) async -> Bool {
-        await makeRoom(for: bytes)
+    package func reclaimSpace(forReplicaOf bytes: Int64) async -> Bool {
+        await reclaimSpace(for: bytes)
         guard let (free, total) = disk() else { return true }
         guard (0...total).contains(bytes) else { return false }
-        let own = gauge.total(whenFree: free)
-        return limits.ceiling(on: total, share: own.map { $0 + free } ?? total).admits(
+        let own = tracker.total(whenFree: free)
+        return limits.hardLimit(on: total, share: own.map { $0 + free } ?? total).admits(
             bytes, total: own ?? 0, free: free)
     }
 
     /// Makes much more room than there is, for work that found the disk full; all that can be made if it `isLast`.
     ///
     /// False when there is hardly more then. What the work wrote has to be gone. A step never gets more than its limit.
-    package func makeMoreRoom(isLast: Bool, isForStep: Bool) async -> Bool {
-        guard account != nil, let before = disk() else { return false }
+    package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
+        guard backend != nil, let before = disk() else { return false }
         // Work that has written more than the whole cache would fill its place as well, and cost all who need it.
-        guard before.free < gauge.total(whenFree: before.free) ?? .max else { return false }
+        guard before.free < tracker.total(whenFree: before.free) ?? .max else { return false }
         let most = min(before.total, isForStep ? stepLimit?.bytes ?? .max : .max)
-        let bytes = isLast ? most : min(most, Self.growth * max(before.free, Self.gainMin))
-        _ = try? await withTimeLimit(Self.urgentPatience) {
+        let bytes = isLast ? most : min(most, Self.retryGrowthFactor * max(before.free, Self.gainMin))
+        _ = try? await withTimeLimit(Self.urgentReclaimTimeout) {
             // One that is under way has begun for less.
             await self.collectionEnd()
-            await self.collect(for: Wish(bytes: bytes, isUrgent: true))
+            await self.collect(for: SpaceRequest(bytes: bytes, isUrgent: true))
         }
         return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
     }
 
     /// Whether something would have to go before `bytes` are written.
-    package func lacksRoom(for bytes: Int64) -> Bool {
-        guard let account, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
-        gauge.note(layerBytes: account.layerBytes())
-        let ceiling = limits.ceiling(on: total, share: gauge.total(whenFree: free).map { $0 + free } ?? total)
-        return gauge.needsCollection(for: bytes, free: free, below: ceiling, now: Self.now)
+    package func needsSpace(for bytes: Int64) -> Bool {
+        guard let backend, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
+        tracker.record(layerBytes: backend.layerBytes())
+        let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
+        return tracker.needsCollection(for: bytes, free: free, below: hardLimit, now: Self.now)
     }
 
-    private func collect(for wish: Wish) async {
-        wanted.bytes = max(wanted.bytes, wish.bytes)
-        wanted.isUrgent = wanted.isUrgent || wish.isUrgent
+    private func collect(for request: SpaceRequest) async {
+        pending.bytes = max(pending.bytes, request.bytes)
+        pending.isUrgent = pending.isUrgent || request.isUrgent
         begin()
         await collectionEnd()
     }
@@ -184,55 +184,55 @@ package actor GarbageCollector {
 
     /// Starts a collection unless one is under way.
     private func begin() {
-        guard collection == nil, let account else { return }
+        guard collection == nil, let backend else { return }
         collection = Promise()
-        jobs.start { await self.collect(account) }
+        jobs.start { await self.collect(backend) }
     }
 
-    private func collect(_ account: Account) async {
-        let (began, wish) = (Self.now, wanted)
-        wanted = Wish()
-        var hasRoom = false
-        do { hasRoom = try await makeRoom(wish, account) } catch {
+    private func collect(_ backend: Backend) async {
+        let (began, request) = (Self.now, pending)
+        pending = SpaceRequest()
+        var hasSpace = false
+        do { hasSpace = try await reclaimSpace(request, backend) } catch {
             if !(error is CancellationError) {
                 logger.warning("the disk cannot be cleaned up", metadata: ["error": "\(error)"])
             }
         }
-        gauge.collected(since: began, at: Self.now, hasRoom: hasRoom)
+        tracker.collected(since: began, at: Self.now, hasSpace: hasSpace)
         meters.note { $0.collections.add(.nanoseconds(Self.now - began)) }
         // Who asked for room meanwhile looks again whether it is there.
-        wanted = Wish()
+        pending = SpaceRequest()
         collection.take()?.fulfil(())
     }
 
-    private func makeRoom(_ wish: Wish, _ account: Account) async throws -> Bool {
-        var (things, freed, hasRoom) = (0, Int64(0), true)
+    private func reclaimSpace(_ request: SpaceRequest, _ backend: Backend) async throws -> Bool {
+        var (entries, freed, hasSpace) = (0, Int64(0), true)
         for _ in 0..<Self.roundsMax {
-            gauge.note(layerBytes: account.layerBytes())
-            gauge.beginAccount()
-            let report = withoutRunningWrites(try await account.report())
+            tracker.record(layerBytes: backend.layerBytes())
+            tracker.beginScan()
+            let report = withoutRunningWrites(try await backend.report())
             // Before the first question: each promise holds for longer.
-            let promisedUntil = ContinuousClock.now + Self.promiseTime
-            let (plan, canMake) = try await Self.plan(limits, report, wish, account)
-            gauge.note(layerBytes: account.layerBytes())
-            if !plan.removals.isEmpty { try await account.remove(plan.removals, promisedUntil) { _ in } }
-            gauge.note(layerBytes: account.layerBytes())
+            let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
+            let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
+            tracker.record(layerBytes: backend.layerBytes())
+            if !plan.removals.isEmpty { try await backend.remove(plan.removals, leasedUntil) { _ in } }
+            tracker.record(layerBytes: backend.layerBytes())
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
-            gauge.note(total: total, free: free)
-            things += plan.removals.count
+            tracker.record(total: total, free: free)
+            entries += plan.removals.count
             freed += max(0, free - report.freeBytes)
             // Others write, too: what a look at the disk leaves open the next account tells.
-            let ceiling = limits.ceiling(on: report.diskBytes, share: total + free)
-            hasRoom = plan.removals.isEmpty ? canMake : ceiling.admits(wish.bytes, total: total, free: free)
-            if hasRoom || !canMake || plan.removals.isEmpty { break }
+            let hardLimit = limits.hardLimit(on: report.diskBytes, share: total + free)
+            hasSpace = plan.removals.isEmpty ? canReclaim : hardLimit.admits(request.bytes, total: total, free: free)
+            if hasSpace || !canReclaim || plan.removals.isEmpty { break }
         }
-        if things > 0 {
+        if entries > 0 {
             meters.note { $0.collectedBytes += UInt64(clamping: freed) }
-            logger.notice("unused cache was removed", metadata: ["things": "\(things)", "bytesFreed": "\(freed)"])
+            logger.notice("unused cache was removed", metadata: ["things": "\(entries)", "bytesFreed": "\(freed)"])
         }
-        if !hasRoom { warn() }
-        return hasRoom
+        if !hasSpace { warn() }
+        return hasSpace
     }
 
     /// Counts cache mounts that are in use at their earlier size.
@@ -251,14 +251,14 @@ package actor GarbageCollector {
 
     /// Elsewhere: a plan for all that a large node keeps takes a while.
     @concurrent private static func plan(
-        _ limits: DiskLimits, _ report: DiskUsageReport, _ wish: Wish, _ account: Account
-    ) async throws -> (GCPlan, canMake: Bool) {
+        _ limits: DiskLimits, _ report: DiskUsageReport, _ request: SpaceRequest, _ backend: Backend
+    ) async throws -> (GCPlan, canReclaim: Bool) {
         var search = EvictionPlanner(
-            report, limits, for: wish.bytes, isUrgent: wish.isUrgent, now: UnixTime.now())
+            report, limits, for: request.bytes, isUrgent: request.isUrgent, now: UnixTime.now())
         while true {
             switch try search.next() {
-            case .ask(let things): search.answered(things, promised: await account.promised(things))
-            case .found(let plan, let hasRoom): return (plan, hasRoom)
+            case .confirm(let entries): search.confirmed(entries, leased: await backend.leasedByPeers(entries))
+            case .done(let plan, let hasSpace): return (plan, hasSpace)
             }
         }
     }
@@ -266,10 +266,10 @@ package actor GarbageCollector {
     // MARK: Words
 
     private func warn() {
-        if let warned, Self.now - warned < Self.warningPeriod { return }
-        warned = Self.now
-        if let (free, total) = disk(), let own = gauge.total(whenFree: free),
-            let most = limits.ceiling(on: total, share: own + free).bytesMax, own > most
+        if let lastWarning, Self.now - lastWarning < Self.warningInterval { return }
+        lastWarning = Self.now
+        if let (free, total) = disk(), let own = tracker.total(whenFree: free),
+            let most = limits.hardLimit(on: total, share: own + free).bytesMax, own > most
         {
             return logger.warning(
                 """
@@ -277,14 +277,14 @@ package actor GarbageCollector {
                 removed when they end; raise --cache-max to keep them
                 """)
         }
-        logger.warning("the disk has too little room for steps: \(shortage)")
+        logger.warning("the disk has too little room for steps: \(diskUsageSummary)")
     }
 
     /// Who has the disk, and what helps when nothing more can go.
-    package var shortage: String {
+    package var diskUsageSummary: String {
         guard let (free, total) = disk() else { return "the disk of \(path) cannot be measured" }
         func megabytes(_ bytes: Int64) -> String { "\(max(0, bytes) / 1_000_000) MB" }
-        let own = gauge.total(whenFree: free) ?? 0
+        let own = tracker.total(whenFree: free) ?? 0
         return """
             \(megabytes(free)) of the \(megabytes(total)) of the disk of \(path) are free, \(megabytes(own)) are the node's \
             cache, in use or reserved, and \(megabytes(total - free - own)) belong to other programs; free space there, raise \
@@ -306,26 +306,26 @@ package actor GarbageCollector {
     /// Does work, and does it anew with more room if it found the disk full.
     ///
     /// What it needs has to stay meanwhile. `progress` shows the wait for more room.
-    package nonisolated func makingRoom<Value: Sendable>(
+    package nonisolated func retryingOnDiskFull<Value: Sendable>(
         _ progress: @escaping OperationContext.Progress, for work: () async throws -> Value
     ) async throws -> Value {
         var attempts = 0
         while true {
             do { return try await work() } catch {
                 attempts += 1
-                guard attempts < Self.attemptsMax, await isForWantOfRoom(error) else { throw error }
+                guard attempts < Self.attemptsMax, await isOutOfSpace(error) else { throw error }
                 let isLast = attempts + 1 == Self.attemptsMax
                 let isForStep = error is OperationError
                 let hasMore = try await WaitNotice.during(
                     "making room on the node's disk, which was full; then it begins anew", progress
-                ) { _ in await makeMoreRoom(isLast: isLast, isForStep: isForStep) }
+                ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
                 guard hasMore, !Task.isCancelled else { throw error }
             }
         }
     }
 
     /// Whether work failed for want of room, by its error or by what is left on the disk.
-    package func isForWantOfRoom(_ error: any Error) -> Bool {
+    package func isOutOfSpace(_ error: any Error) -> Bool {
         guard !(error is CancellationError) else { return false }
         if case OperationError.limitExceeded = error { return false }
         return Self.isDiskFull(error) || freeBytes.map { $0 < Self.fullBytes } ?? false
@@ -346,20 +346,20 @@ package actor GarbageCollector {
     /// Tells what matches a request, or removes it and tells what has gone.
     ///
     /// - Throws: when a filter cannot be read, before anything goes, and what `tell` throws: then the rest stays.
-    package nonisolated func answer(
-        _ request: UsageRequest, tell: @escaping Account.Listener
+    package nonisolated func handle(
+        _ request: UsageRequest, onRecord: @escaping Backend.Listener
     ) async throws -> DiskBytes {
         // Before its start a node has nothing to say.
-        guard let account = await account else { throw CancellationError() }
+        guard let backend = await backend else { throw CancellationError() }
         switch request {
         case .list(let filters):
             let filter = try UsageFilter(filters)
-            for record in try await account.report().records where filter.matches(record) { try await tell(record) }
+            for record in try await backend.report().records where filter.matches(record) { try await onRecord(record) }
         case .prune(let policy):
             _ = try UsageFilter(policy.filters)
-            var plan = GCPlan(try await account.report(), now: UnixTime.now())
+            var plan = GCPlan(try await backend.report(), now: UnixTime.now())
             try plan.apply(policy)
-            if !plan.removals.isEmpty { try await account.remove(plan.removals, nil, tell) }
+            if !plan.removals.isEmpty { try await backend.remove(plan.removals, nil, onRecord) }
         }
         let disk = disk()
         return DiskBytes(free: disk?.free ?? 0, total: disk?.total ?? 0)

@@ -7,11 +7,11 @@ internal import SwiftProtobuf
 /// Both sides of "usage": a client of one node sees and removes what others keep.
 package struct UsageService: Sendable {
     /// A peer that knows the question says so at once.
-    static let firstWordLimit = Duration.seconds(10)
+    static let firstMessageTimeout = Duration.seconds(10)
     /// Longest time between two later messages.
-    static let silenceLimit = Duration.seconds(30)
+    static let idleTimeout = Duration.seconds(30)
     /// A node that looks at a large disk, or removes much, says so often that nobody takes it for dead.
-    private static let signPeriod = Duration.seconds(5)
+    private static let keepaliveInterval = Duration.seconds(5)
     /// Things that one node may tell of.
     private static let recordsMax = 1 << 20
 
@@ -28,14 +28,14 @@ package struct UsageService: Sendable {
     /// Answers the peer that opened the stream; what it has not heard of stays when it goes away.
     package func serve(_ stream: any PeerStream) async throws {
         let request = PeerMessage.usage(
-            try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self, timeout: Self.firstWordLimit))
+            try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self, timeout: Self.firstMessageTimeout))
         try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.working = true })
         try await withThrowingTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
-            group.addTask { try await stream.send(await answer(request, on: stream)) }
+            group.addTask { try await stream.send(await respond(request, on: stream)) }
             group.addTask {
                 while true {
-                    try await Task.sleep(for: Self.signPeriod)
+                    try await Task.sleep(for: Self.keepaliveInterval)
                     try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.working = true })
                 }
             }
@@ -50,9 +50,9 @@ package struct UsageService: Sendable {
     }
 
     /// Sends the records; returns the last event.
-    private func answer(_ request: UsageRequest, on stream: any PeerStream) async -> Peerbuild_Peer_V1_UsageEvent {
+    private func respond(_ request: UsageRequest, on stream: any PeerStream) async -> Peerbuild_Peer_V1_UsageEvent {
         do {
-            let bytes = try await disk.answer(request) { usage in
+            let bytes = try await disk.handle(request) { usage in
                 try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.record = PeerMessage.record(usage) })
             }
             return .with {
@@ -69,39 +69,39 @@ package struct UsageService: Sendable {
     /// Asks a member, or this node itself, and tells what it says; a failure is news, too.
     ///
     /// - Throws: what `tell` throws.
-    package func ask(
-        _ member: Member, _ request: UsageRequest, tell: @escaping @Sendable (UsageNews) async throws -> Void
+    package func query(
+        _ member: Member, _ request: UsageRequest, onEvent: @escaping @Sendable (UsageNews) async throws -> Void
     ) async throws {
-        let news: UsageNews
+        let event: UsageNews
         do {
             if member.id == dialer.selfID {
-                news = .done(try await disk.answer(request) { try await tell(.record($0)) })
+                event = .done(try await disk.handle(request) { try await onEvent(.record($0)) })
             } else {
-                news = .done(try await call(member, request) { try await tell(.record($0)) })
+                event = .done(try await call(member, request) { try await onEvent(.record($0)) })
             }
         } catch {
             // If it was `tell` that failed, it does so again.
-            news = .failed("\(error)")
+            event = .failed("\(error)")
         }
-        try await tell(news)
+        try await onEvent(event)
     }
 
     private func call(
-        _ member: Member, _ request: UsageRequest, tell: (CacheUsage) async throws -> Void
+        _ member: Member, _ request: UsageRequest, onEvent: (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
         try await dialer.withStream(.usage, to: member.id) { stream in
             try await stream.send(PeerMessage.usage(request))
-            _ = try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.firstWordLimit)
+            _ = try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.firstMessageTimeout)
             var count = 0
             while true {
-                switch try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.silenceLimit).event {
+                switch try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.idleTimeout).event {
                 case .working: break
                 case .record(let record):
                     count += 1
                     guard count <= Self.recordsMax else {
                         throw PeerCallError.malformed("more than \(count - 1) things")
                     }
-                    try await tell(PeerMessage.usage(record))
+                    try await onEvent(PeerMessage.usage(record))
                 case .done(let done): return DiskBytes(free: max(0, done.freeBytes), total: max(0, done.diskBytes))
                 case .failed(let reason): throw PeerFailure(description: reason)
                 case nil: throw PeerCallError.malformed("an answer of an unknown kind")

@@ -52,46 +52,46 @@ extension ImageShare {
     ///
     /// - Throws: the registry's word, if it had one.
     func lead(_ first: InFlightBlob, _ blob: Descriptor, _ plan: SharePlan, _ source: SharedSource) async throws {
-        var flight = first
-        var isThere = false
+        var transfer = first
+        var isStored = false
         defer {
-            flights.withLock { $0[blob.digest] = nil }
-            flight.writer.abort()
-            flight.end(isThere)
+            transfers.withLock { $0[blob.digest] = nil }
+            transfer.writer.abort()
+            transfer.end(isStored)
         }
         var attempts = Attempt.all(of: plan)[...]
-        var isOneAtATime = false
-        var liars: Set<PeerID> = []
+        var isSingleSource = false
+        var corruptPeers: Set<PeerID> = []
         var failure: (any Error)?
         while let attempt = attempts.popFirst() {
-            if let peer = attempt.peer, liars.contains(peer) { continue }
-            var isAlone = false
+            if let peer = attempt.peer, corruptPeers.contains(peer) { continue }
+            var isSoleSource = false
             do {
-                if isOneAtATime, flight.written > 0 { flight = try restart(flight, of: blob) }
-                isAlone = flight.written == 0
-                flight.enter(attempt.phase)
-                guard try await pull(blob, attempt, into: flight, source) else { continue }
-                try flight.writer.commit(expected: blob.digest)
-                isThere = true
-                source.progress(ProgressStatus(blob.digest.description, current: flight.written, total: flight.written, isDone: true))
+                if isSingleSource, transfer.written > 0 { transfer = try restart(transfer, of: blob) }
+                isSoleSource = transfer.written == 0
+                transfer.enter(attempt.phase)
+                guard try await pull(blob, attempt, into: transfer, source) else { continue }
+                try transfer.writer.commit(expected: blob.digest)
+                isStored = true
+                source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: transfer.written, isDone: true))
                 return
             } catch is BlobRestart {
                 // A mirror's bytes were wrong: the next one, or the registry itself, gives others.
-                flight = try restart(flight, of: blob)
+                transfer = try restart(transfer, of: blob)
                 attempts.insert(attempt, at: attempts.startIndex)
             } catch let error as ContentStoreError where error.isWrongContent {
-                flight = try restart(flight, of: blob)
-                if isAlone, let liar = attempt.peer {
-                    liars.insert(liar)
-                    demote(liar, for: blob)
-                    await PeerCalls(dialer: dialer).reportCorruption(of: blob.digest, to: liar, logger: logger)
+                transfer = try restart(transfer, of: blob)
+                if isSoleSource, let corruptPeer = attempt.peer {
+                    corruptPeers.insert(corruptPeer)
+                    distrust(corruptPeer, for: blob)
+                    await PeerCalls(dialer: dialer).reportCorruption(of: blob.digest, to: corruptPeer, logger: logger)
                 }
                 if failure == nil { failure = error }
                 logger.debug(
                     "the received bytes are not the blob", metadata: ["blob": "\(blob.digest)", "error": "\(error)"])
-                guard !isOneAtATime else { continue }
-                isOneAtATime = true
-                attempts = Attempt.all(of: self.plan(for: blob.digest, isAsked: true))[...]
+                guard !isSingleSource else { continue }
+                isSingleSource = true
+                attempts = Attempt.all(of: self.plan(for: blob.digest, skipsOwners: true))[...]
             } catch let error as ContentStoreError {
                 throw error
             } catch {
@@ -104,34 +104,34 @@ extension ImageShare {
     }
 
     /// Puts an empty flight in the place of one whose bytes are not kept; who follows that one hears that it failed.
-    private func restart(_ flight: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
+    private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
         let fresh = InFlightBlob(writer: try content.ingest(), bytesMax: blob.size)
         fresh.enter(.holders)
-        flights.withLock { $0[blob.digest] = fresh }
-        flight.writer.abort()
-        flight.end(false)
+        transfers.withLock { $0[blob.digest] = fresh }
+        transfer.writer.abort()
+        transfer.end(false)
         return fresh
     }
 
     /// Notes that a peer gave all bytes of a wrong blob, first to last, and said that it was done.
-    private func demote(_ liar: PeerID, for blob: Descriptor) {
-        standing.demote(liar)
+    private func distrust(_ corruptPeer: PeerID, for blob: Descriptor) {
+        reputation.distrust(corruptPeer)
         logger.warning(
             "a node sent wrong bytes for a blob and is asked last from now on",
-            metadata: ["blob": "\(blob.digest)", "node": "\(dialer.name(of: liar))"])
+            metadata: ["blob": "\(blob.digest)", "node": "\(dialer.name(of: corruptPeer))"])
     }
 
     /// Pulls the rest of the blob; false when the source does not have it.
     private func pull(
-        _ blob: Descriptor, _ attempt: Attempt, into flight: InFlightBlob, _ source: SharedSource
+        _ blob: Descriptor, _ attempt: Attempt, into transfer: InFlightBlob, _ source: SharedSource
     ) async throws -> Bool {
         switch attempt {
-        case .owner(let peer): try await pull(blob, .get, from: peer, into: flight, source)
-        case .registry: try await pullFromRegistry(blob, into: flight, source)
+        case .owner(let peer): try await pull(blob, .get, from: peer, into: transfer, source)
+        case .registry: try await pullFromRegistry(blob, into: transfer, source)
         case .holder(let peer):
             guard dialer.isLive(peer) else { return false }
             do {
-                try await pull(blob, .hold, from: peer, into: flight, source)
+                try await pull(blob, .hold, from: peer, into: transfer, source)
             } catch let error as ContentStoreError {
                 throw error
             } catch {
@@ -144,12 +144,12 @@ extension ImageShare {
 
     // MARK: From the registry
 
-    private func pullFromRegistry(_ blob: Descriptor, into flight: InFlightBlob, _ source: SharedSource) async throws {
+    private func pullFromRegistry(_ blob: Descriptor, into transfer: InFlightBlob, _ source: SharedSource) async throws {
         let isDocument = Self.isManifest(blob.mediaType)
         // What a peer gave before it failed is the same bytes, or the digest tells.
-        let skipped = Mutex(flight.written)
-        let tally = TransferTally.current
-        let take: @Sendable ([UInt8]) throws -> Void = { [counters] bytes in
+        let skipped = Mutex(transfer.written)
+        let tally = TransferStats.current
+        let append: @Sendable ([UInt8]) throws -> Void = { [counters] bytes in
             counters.add(\.registryBytesPulled, UInt64(bytes.count))
             tally?.add(\.registry, Int64(bytes.count))
             let skip = skipped.withLock { left in
@@ -158,13 +158,13 @@ extension ImageShare {
                 return Int(skip)
             }
             guard skip < bytes.count else { return }
-            try flight.write(skip == 0 ? bytes : Array(bytes[skip...]))
-            source.progress(ProgressStatus(blob.digest.description, current: flight.written, total: max(blob.size, flight.written)))
+            try transfer.write(skip == 0 ? bytes : Array(bytes[skip...]))
+            source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
         }
         if isDocument {
-            try take(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
+            try append(try await source.provider.document(blob, bytesMax: Int(clamping: blob.size)))
         } else {
-            try await source.provider.read(blob) { try take($0) }
+            try await source.provider.read(blob) { try append($0) }
         }
     }
 
@@ -175,50 +175,50 @@ extension ImageShare {
     // MARK: From peers
 
     private func pull(
-        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into flight: InFlightBlob,
+        _ blob: Descriptor, _ mode: ShareMessage.Mode, from peer: PeerID, into transfer: InFlightBlob,
         _ source: SharedSource
     ) async throws {
         try await dialer.withStream(.image, to: peer) {
-            try await pull(blob, mode, on: $0, from: peer, into: flight, source)
+            try await pull(blob, mode, on: $0, from: peer, into: transfer, source)
         }
     }
 
     private func pull(
         _ blob: Descriptor, _ mode: ShareMessage.Mode, on stream: any PeerStream, from peer: PeerID,
-        into flight: InFlightBlob, _ source: SharedSource
+        into transfer: InFlightBlob, _ source: SharedSource
     ) async throws {
-        let ask = ShareMessage.Ask(
-            mode: mode, blob: blob, offset: UInt64(flight.written), repository: source.reference.name)
-        try await stream.send(ShareMessage.ask(ask).proto)
-        let limit = mode == .get ? Self.ownerLimit : Self.holderLimit
-        var logins = 0
+        let fetch = ShareMessage.Fetch(
+            mode: mode, blob: blob, offset: UInt64(transfer.written), repository: source.reference.name)
+        try await stream.send(ShareMessage.fetch(fetch).proto)
+        let timeout = mode == .get ? Self.ownerIdleTimeout : Self.holderTimeout
+        var requests = 0
         while true {
-            switch try await next(on: stream, within: limit) {
+            switch try await next(on: stream, within: timeout) {
             case .bytes(let bytes):
-                try flight.write(bytes)
+                try transfer.write(bytes)
                 counters.add(pulled: Int64(bytes.count), from: peer)
-                TransferTally.current?.add(pulled: Int64(bytes.count), from: peer)
-                source.progress(ProgressStatus(blob.digest.description, current: flight.written, total: max(blob.size, flight.written)))
+                TransferStats.current?.add(pulled: Int64(bytes.count), from: peer)
+                source.progress(ProgressStatus(blob.digest.description, current: transfer.written, total: max(blob.size, transfer.written)))
             case .waiting: continue
-            case .wantLogin(let host):
-                logins += 1
-                guard logins <= Self.loginsMax else { throw ShareError.malformed("too many questions for logins") }
+            case .credentialsRequest(let host):
+                requests += 1
+                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many questions for logins") }
                 let login = hasClusterKey ? try await source.credentials.login(forHost: host) : nil
                 try await stream.send(ShareMessage.login(login).proto)
-            case .wantToken(let request):
-                logins += 1
-                guard logins <= Self.loginsMax else { throw ShareError.malformed("too many requests for tokens") }
+            case .tokenRequest(let request):
+                requests += 1
+                guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many requests for tokens") }
                 let token = hasClusterKey ? try await source.credentials.token(for: request) : nil
                 try await stream.send(ShareMessage.token(token).proto)
             case .end: return
-            case .refused(let why): throw ShareError.refused(why)
-            case .ask, .login, .token, .askResolution, .resolution: throw ShareError.malformed("a message out of turn")
+            case .refused(let reason): throw ShareError.refused(reason)
+            case .fetch, .login, .token, .resolve, .resolution: throw ShareError.malformed("a message out of turn")
             }
         }
     }
 
-    func next(on stream: any PeerStream, within limit: Duration) async throws -> ShareMessage {
-        let bytes = try await withTimeLimit(limit, orThrow: ShareError.stalled) { try await stream.receive() }
+    func next(on stream: any PeerStream, within timeout: Duration) async throws -> ShareMessage {
+        let bytes = try await withTimeLimit(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
         guard let bytes else { throw ShareError.ended }
         return try ShareMessage(decoding: bytes)
     }

@@ -15,49 +15,49 @@ extension ImageShare {
     package func serve(_ stream: any PeerStream) async throws {
         guard let first = try await stream.receive() else { return }
         switch try ShareMessage(decoding: first) {
-        case .ask(let ask): try await serve(ask, stream)
-        case .askResolution(let text, let logins): try await resolution(of: text, to: logins, stream)
+        case .fetch(let fetch): try await serve(fetch, stream)
+        case .resolve(let text, let credentialsHashes): try await resolution(of: text, to: credentialsHashes, stream)
         default: throw PeerCallError.malformed("a message out of turn")
         }
         await stream.finish()
     }
 
-    private func serve(_ ask: ShareMessage.Ask, _ stream: any PeerStream) async throws {
-        let blob = ask.blob
+    private func serve(_ fetch: ShareMessage.Fetch, _ stream: any PeerStream) async throws {
+        let blob = fetch.blob
         // `ShareMessage` bounds the blob's size, not this.
-        guard let offset = Int64(exactly: ask.offset), offset <= blob.size else {
-            return try await refuse("byte \(ask.offset) is behind the \(blob.size) bytes of the blob", stream)
+        guard let offset = Int64(exactly: fetch.offset), offset <= blob.size else {
+            return try await refuse("byte \(fetch.offset) is behind the \(blob.size) bytes of the blob", stream)
         }
         if content.contains(blob.digest) { return try await send(blob.digest, from: offset, on: stream) }
-        if let flight = flight(of: blob.digest) {
-            guard ask.mode == .get ? await becomesFollowable(flight) : flight.isFromRegistry else {
+        if let transfer = transfer(of: blob.digest) {
+            guard fetch.mode == .get ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
                 return try await refuse("it waits for the blob itself", stream)
             }
-            return try await follow(flight, blob.digest, from: offset, stream)
+            return try await follow(transfer, blob.digest, from: offset, stream)
         }
-        guard ask.mode == .get else { return try await refuse("it does not have the blob", stream) }
+        guard fetch.mode == .get else { return try await refuse("it does not have the blob", stream) }
         guard !isBusy else { return try await refuse("it is busy", stream) }
-        let plan = plan(for: blob.digest, isAsked: true)
-        let (flight, isMine) = try begin(blob, plan)
-        guard isMine else { return try await serve(ask, stream) }
-        let reference = try Reference(parsing: "\(ask.repository)@\(blob.digest)")
+        let plan = plan(for: blob.digest, skipsOwners: true)
+        let (transfer, isLeader) = try begin(blob, plan)
+        guard isLeader else { return try await serve(fetch, stream) }
+        let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
         let credentials = RequesterCredentials(stream: stream)
         let source = SharedSource(
             reference: reference,
             provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
             credentials: credentials)
         // The pull goes on when this requester goes away: others may follow it.
-        async let led: Void = lead(flight, blob, plan, source)
-        async let followed: Void = follow(flight, blob.digest, from: offset, stream)
+        async let led: Void = lead(transfer, blob, plan, source)
+        async let followed: Void = follow(transfer, blob.digest, from: offset, stream)
         do { try await led } catch { logger.debug("cannot get a blob for a peer", metadata: ["error": "\(error)"]) }
         try await followed
     }
 
     /// Whether a flight can be followed within the limit.
-    private func becomesFollowable(_ flight: InFlightBlob) async -> Bool {
+    private func becomesFollowable(_ transfer: InFlightBlob) async -> Bool {
         do {
-            try await withTimeLimit(Self.followLimit, orThrow: ShareError.stalled) {
-                try await flight.waitUntilFollowable()
+            try await withTimeLimit(Self.followTimeout, orThrow: ShareError.stalled) {
+                try await transfer.waitUntilFollowable()
             }
             return true
         } catch {
@@ -65,8 +65,8 @@ extension ImageShare {
         }
     }
 
-    private func refuse(_ why: String, _ stream: any PeerStream) async throws {
-        try await stream.send(ShareMessage.refused(why).proto)
+    private func refuse(_ reason: String, _ stream: any PeerStream) async throws {
+        try await stream.send(ShareMessage.refused(reason).proto)
     }
 
     /// Sends the rest of a blob that is here.
@@ -88,23 +88,23 @@ extension ImageShare {
 
     /// Sends a blob while it arrives.
     private func follow(
-        _ flight: InFlightBlob, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
+        _ transfer: InFlightBlob, _ blob: Digest, from offset: Int64, _ stream: any PeerStream
     ) async throws {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 while true {
                     try await stream.send(ShareMessage.waiting.proto)
-                    try await Task.sleep(for: Self.pulse)
+                    try await Task.sleep(for: Self.keepaliveInterval)
                 }
             }
             defer { group.cancelAll() }
             var position = offset
             while true {
-                let outcome = await flight.progress(beyond: position)
+                let outcome = await transfer.progress(beyond: position)
                 try Task.checkCancellation()
                 if outcome == false { return try await refuse("it could not get the blob", stream) }
                 if outcome == true { return try await send(blob, from: position, on: stream) }
-                guard let bytes = try flight.writer.bytes(at: position, count: ShareMessage.payloadBytesMax),
+                guard let bytes = try transfer.writer.bytes(at: position, count: ShareMessage.payloadBytesMax),
                     !bytes.isEmpty
                 else { continue }
                 position += Int64(bytes.count)
@@ -113,9 +113,9 @@ extension ImageShare {
         }
     }
 
-    private func resolution(of text: String, to logins: [Digest], _ stream: any PeerStream) async throws {
+    private func resolution(of text: String, to credentialsHashes: [Digest], _ stream: any PeerStream) async throws {
         let reference = try Reference(parsing: text)
-        guard let recent = await resolutions.recent(reference, to: Set(logins.map(CredentialsHash.init(digest:)))) else {
+        guard let recent = await resolutions.recent(reference, to: Set(credentialsHashes.map(CredentialsHash.init(digest:)))) else {
             return try await refuse("it has not resolved the reference for these logins", stream)
         }
         let age = UInt32(clamping: recent.age.components.seconds)
@@ -128,14 +128,14 @@ private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
 
     func login(forHost host: String) async throws -> RegistryCredentials? {
-        guard case .login(let login) = try await reply(to: .wantLogin(host: host)) else {
+        guard case .login(let login) = try await reply(to: .credentialsRequest(host: host)) else {
             throw ShareError.malformed("no login when it was asked for one")
         }
         return login
     }
 
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        guard case .token(let token) = try await reply(to: .wantToken(request)) else {
+        guard case .token(let token) = try await reply(to: .tokenRequest(request)) else {
             throw ShareError.malformed("no token when it was asked for one")
         }
         return token

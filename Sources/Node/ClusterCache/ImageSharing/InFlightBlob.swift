@@ -36,7 +36,7 @@ final class InFlightBlob: Sendable {
     /// Whether peers may wait for it without ever waiting for themselves: it does not wait for an owner, or bytes come.
     var canBeFollowed: Bool { state.withLock { $0.phase != .owner || $0.written > 0 || $0.outcome != nil } }
 
-    func enter(_ phase: Phase) { wake { $0.phase = phase } }
+    func enter(_ phase: Phase) { update { $0.phase = phase } }
 
     /// Waits until it can be followed.
     func waitUntilFollowable() async throws {
@@ -52,13 +52,13 @@ final class InFlightBlob: Sendable {
             throw ShareError.malformed("more than the \(bytesMax) bytes of the blob")
         }
         try writer.write(bytes)
-        wake { $0.written += Int64(bytes.count) }
+        update { $0.written += Int64(bytes.count) }
     }
 
     /// It is over: the blob is in the store, or will not be.
-    func end(_ isThere: Bool) { wake { $0.outcome = isThere } }
+    func end(_ isStored: Bool) { update { $0.outcome = isStored } }
 
-    private func wake(_ change: (inout State) -> Void) {
+    private func update(_ change: (inout State) -> Void) {
         state.withLock { state in
             change(&state)
             return state.changed.take()
@@ -94,7 +94,7 @@ enum ShareError: Error, CustomStringConvertible {
 
     var description: String {
         switch self {
-        case .refused(let why): "the node refused: \(why)"
+        case .refused(let reason): "the node refused: \(reason)"
         case .malformed(let what): "the node sent \(what)"
         case .stalled: "the node fell silent"
         case .ended: "the node ended the stream early"

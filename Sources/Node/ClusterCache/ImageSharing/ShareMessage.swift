@@ -7,15 +7,15 @@ internal import SwiftProtobuf
 /// What nodes say to each other on an `image` stream.
 enum ShareMessage: Equatable {
     /// The first message: gives the blob from `offset` on.
-    case ask(Ask)
+    case fetch(Fetch)
     /// The answerer does not have it and does not get it: why.
     case refused(String)
     /// The answerer needs the requester's login for a registry host.
-    case wantLogin(host: String)
+    case credentialsRequest(host: String)
     /// nil is anonymous.
     case login(RegistryCredentials?)
     /// The answerer needs a token from the requester's client.
-    case wantToken(RegistryTokenRequest)
+    case tokenRequest(RegistryTokenRequest)
     /// nil when the client provides none.
     case token(RegistryToken?)
     /// The answerer is at it and has no bytes yet.
@@ -23,7 +23,7 @@ enum ShareMessage: Equatable {
     case bytes([UInt8])
     case end
     /// The first message: what was this reference lately, to everybody or to somebody with these logins?
-    case askResolution(String, logins: [Digest])
+    case resolve(String, credentialsHashes: [Digest])
     case resolution(Descriptor, ageSeconds: UInt32)
 
     enum Mode {
@@ -33,7 +33,7 @@ enum ShareMessage: Equatable {
         case get
     }
 
-    struct Ask: Equatable {
+    struct Fetch: Equatable {
         var mode: Mode
         var blob: Descriptor
         var offset: UInt64
@@ -44,23 +44,23 @@ enum ShareMessage: Equatable {
     static let shortTextBytesMax = 1024
     static let payloadBytesMax = 512 << 10
     /// Logins that count for one reference: those of a registry and its mirrors.
-    static let loginMarksMax = 64
+    static let credentialsHashesMax = 64
 
     var proto: Peerbuild_Peer_V1_ImageMessage {
         var message = Peerbuild_Peer_V1_ImageMessage()
         switch self {
-        case .ask(let ask):
+        case .fetch(let fetch):
             message.fetch = .with {
-                ($0.pull, $0.blob) = (ask.mode == .get, Self.blob(ask.blob))
-                ($0.offset, $0.repository) = (ask.offset, ask.repository)
+                ($0.pull, $0.blob) = (fetch.mode == .get, Self.blob(fetch.blob))
+                ($0.offset, $0.repository) = (fetch.offset, fetch.repository)
             }
-        case .refused(let why):
-            message.refused = String(decoding: why.utf8.filter { $0 >= 32 }.prefix(512), as: UTF8.self)
-        case .wantLogin(let host): message.credentialsHost = host
+        case .refused(let reason):
+            message.refused = String(decoding: reason.utf8.filter { $0 >= 32 }.prefix(512), as: UTF8.self)
+        case .credentialsRequest(let host): message.credentialsHost = host
         case .login(nil): message.anonymous = true
         case .login(let login?):
             message.credentials = .with { ($0.username, $0.secret) = (login.username, login.secret) }
-        case .wantToken(let request): message.tokenRequest = PeerMessage.tokenRequest(request)
+        case .tokenRequest(let request): message.tokenRequest = PeerMessage.tokenRequest(request)
         case .token(nil): message.noToken = true
         case .token(let token?):
             message.token = .with {
@@ -69,9 +69,9 @@ enum ShareMessage: Equatable {
         case .waiting: message.waiting = true
         case .bytes(let bytes): message.data = Data(bytes)
         case .end: message.end = true
-        case .askResolution(let reference, let logins):
+        case .resolve(let reference, let credentialsHashes):
             message.resolve.reference = reference
-            message.resolve.credentialsHashes = logins.prefix(Self.loginMarksMax).map { Data($0.bytes) }
+            message.resolve.credentialsHashes = credentialsHashes.prefix(Self.credentialsHashesMax).map { Data($0.bytes) }
         case .resolution(let descriptor, let age):
             message.resolution = .with { ($0.blob, $0.ageSeconds) = (Self.blob(descriptor), age) }
         }
@@ -81,24 +81,24 @@ enum ShareMessage: Equatable {
     init(decoding bytes: [UInt8]) throws {
         switch try Peerbuild_Peer_V1_ImageMessage(serializedBytes: bytes).kind {
         case .fetch(let fetch):
-            self = .ask(
-                Ask(
+            self = .fetch(
+                Fetch(
                     mode: fetch.pull ? .get : .hold, blob: try Self.descriptor(fetch.blob), offset: fetch.offset,
                     repository: try Self.text(fetch.repository)))
-        case .refused(let why): self = .refused(try Self.text(why))
-        case .credentialsHost(let host): self = .wantLogin(host: try Self.text(host))
+        case .refused(let reason): self = .refused(try Self.text(reason))
+        case .credentialsHost(let host): self = .credentialsRequest(host: try Self.text(host))
         case .anonymous: self = .login(nil)
         case .credentials(let login): self = .login(RegistryCredentials(username: login.username, secret: login.secret))
-        case .tokenRequest(let request): self = .wantToken(PeerMessage.tokenRequest(request))
+        case .tokenRequest(let request): self = .tokenRequest(PeerMessage.tokenRequest(request))
         case .noToken: self = .token(nil)
         case .token(let token):
             self = .token(RegistryToken(text: token.text, lifetimeSeconds: Int64(token.lifetimeSeconds)))
         case .waiting: self = .waiting
         case .data(let data): self = .bytes([UInt8](data))
         case .end: self = .end
-        case .resolve(let query) where query.credentialsHashes.count <= Self.loginMarksMax:
-            self = .askResolution(
-                try Self.text(query.reference), logins: try query.credentialsHashes.map(PeerMessage.digest))
+        case .resolve(let query) where query.credentialsHashes.count <= Self.credentialsHashesMax:
+            self = .resolve(
+                try Self.text(query.reference), credentialsHashes: try query.credentialsHashes.map(PeerMessage.digest))
         case .resolution(let found): self = .resolution(try Self.descriptor(found.blob), ageSeconds: found.ageSeconds)
         case .resolve, nil: throw PeerCallError.malformed("an invalid message about an image")
         }

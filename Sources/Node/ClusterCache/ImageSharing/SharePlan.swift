@@ -18,35 +18,35 @@ struct SharePlan: Equatable {
     static let ownersMax = 2
     /// Nodes that the owner asks before it asks the registry: earlier owners are among the first of the ranking, so a
     /// few are enough even in a large cluster.
-    static let askedBeforeRegistryMax = 16
+    static let holdersBeforeRegistryMax = 16
 
     let steps: [Step]
 
     /// `isAsked` says that this node asks no owner: it was asked to be one, or the first bytes that came were wrong.
     ///
     /// `peers` are the live ones, without `own`; those that are `demoted` own nothing and are asked last.
-    init(for blob: Digest, own: PeerID, peers: [PeerID], demoted: Set<PeerID> = [], isAsked: Bool) {
+    init(for blob: Digest, own: PeerID, peers: [PeerID], distrusted: Set<PeerID> = [], skipsOwners: Bool) {
         func ranked(_ nodes: [PeerID]) -> [PeerID] {
             nodes.sorted {
                 (RendezvousHash.weight(of: $0, for: blob), $0) > (RendezvousHash.weight(of: $1, for: blob), $1)
             }
         }
-        let ranking = ranked([own] + peers.filter { !demoted.contains($0) })
+        let ranking = ranked([own] + peers.filter { !distrusted.contains($0) })
         let others = ranking.filter { $0 != own }
-        let owners = isAsked ? [] : Array(ranking.prefix(Self.ownersMax).prefix { $0 != own })
+        let owners = skipsOwners ? [] : Array(ranking.prefix(Self.ownersMax).prefix { $0 != own })
         var steps = owners.map(Step.owner)
         if owners.count < Self.ownersMax {
-            let asked = Array(others.prefix(Self.askedBeforeRegistryMax))
-            if !asked.isEmpty { steps.append(.holders(asked)) }
+            let holders = Array(others.prefix(Self.holdersBeforeRegistryMax))
+            if !holders.isEmpty { steps.append(.holders(holders)) }
         }
         steps.append(.registry)
-        let last = others + ranked(peers.filter(demoted.contains))
+        let last = others + ranked(peers.filter(distrusted.contains))
         if !last.isEmpty { steps.append(.holders(last)) }
         self.steps = steps
     }
 
     /// Whether other nodes may wait for what this plan brings: it leads to the registry, not to another owner.
-    var isOwners: Bool {
+    var leadsToRegistry: Bool {
         if case .owner = steps.first { false } else { true }
     }
 }

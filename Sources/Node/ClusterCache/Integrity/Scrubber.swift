@@ -110,7 +110,7 @@ package struct Scrubber: Sendable {
         }
         guard !isCancelled else { throw CancellationError() }
         guard size != nil, hasher.finish() == blob else { return false }
-        integrity.noteVerified([blob], lastRead: 0)
+        integrity.recordVerified([blob], lastRead: 0)
         return true
     }
 }

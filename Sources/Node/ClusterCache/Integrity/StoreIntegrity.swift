@@ -36,7 +36,7 @@ package final class StoreIntegrity: Sendable {
     }
 
     /// How long `status` shows that a node has found damage.
-    private static let conditionDuration = Duration.seconds(24 * 3_600)
+    private static let conditionTTL = Duration.seconds(24 * 3_600)
     /// Attempts of work whose blobs turn out to be damaged; each one packs them again.
     private static let blobAttemptsMax = 4
 
@@ -60,7 +60,7 @@ package final class StoreIntegrity: Sendable {
         self.dialer = dialer
         self.jobs = jobs
         self.logger = logger
-        blobs.observeDamage { [weak self] in self?.note(.blob, $0) }
+        blobs.observeDamage { [weak self] in self?.recordCorruption(.blob, $0) }
     }
 
     // MARK: Reporting
@@ -70,7 +70,7 @@ package final class StoreIntegrity: Sendable {
 
     /// A description of the most recent damage; nil when none was found in the last 24 hours.
     package var recentDamage: String? {
-        counts.last.flatMap { ContinuousClock.now - $0.time < Self.conditionDuration ? $0.description : nil }
+        counts.last.flatMap { ContinuousClock.now - $0.time < Self.conditionTTL ? $0.description : nil }
     }
 
     /// A number that changes whenever this node quarantines a layer or reports wrong bytes to a peer.
@@ -79,7 +79,7 @@ package final class StoreIntegrity: Sendable {
     package var incidents: Int { snapshots.quarantineCount + counts.reports }
 
     /// Logs and counts damaged data that has been taken out of use.
-    package func note(_ kind: Kind, _ description: String) {
+    package func recordCorruption(_ kind: Kind, _ description: String) {
         state.withLock { counts in
             counts.found[kind, default: 0] += 1
             counts.last = (.now, description)
@@ -110,10 +110,10 @@ package final class StoreIntegrity: Sendable {
     package func sending<Value>(_ trees: [LayerChain], _ send: () async throws -> Value) async throws -> Value {
         let count = snapshots.quarantineCount
         let layers = Set(trees.flatMap(\.layers).map(\.id)).sorted()
-        guard try await verify(layers) else { throw DamagedData() }
+        guard try await verify(layers) else { throw CorruptDataError() }
         let substitutes = try await checking { try trees.flatMap(LayerVerifier(of: snapshots).substitutes) }
         guard try await verify(substitutes), !snapshots.hasQuarantined(anyOf: layers, since: count) else {
-            throw DamagedData()
+            throw CorruptDataError()
         }
         let value = try await send()
         guard !snapshots.hasQuarantined(anyOf: layers + substitutes, since: count) else {
@@ -133,7 +133,7 @@ package final class StoreIntegrity: Sendable {
             do { return try await work() } catch {
                 try Task.checkCancellation()
                 if case SnapshotError.corruptLayer(let layer, _) = error { try await verify([layer]) }
-                guard snapshots.quarantineCount == layers else { throw DamagedData() }
+                guard snapshots.quarantineCount == layers else { throw CorruptDataError() }
                 attempts += 1
                 guard counts.found[.blob] != blobs, attempts < Self.blobAttemptsMax else { throw error }
             }
@@ -158,13 +158,13 @@ package final class StoreIntegrity: Sendable {
                 }
             }
         }
-        noteVerified(intact, lastRead: lastRead)
+        recordVerified(intact, lastRead: lastRead)
         return damaged
     }
 
-    func noteVerified(_ digests: [Digest], lastRead: Int64) {
+    func recordVerified(_ digests: [Digest], lastRead: Int64) {
         // On a full disk this fails, and the data is verified again sooner than necessary.
-        try? log.noteVerified(digests, at: UnixTime.seconds, lastRead: lastRead)
+        try? log.recordVerified(digests, at: UnixTime.seconds, lastRead: lastRead)
     }
 
     // MARK: Repairing
@@ -202,7 +202,7 @@ package final class StoreIntegrity: Sendable {
                 try await LayerInspector(of: snapshots).quarantine(layer)
                 // Steps that finished in the meantime.
                 readers.formUnion(scheduleRevocations(for: layer))
-                note(.layer, damage.description)
+                recordCorruption(.layer, damage.description)
             } catch {
                 logger.error("cannot quarantine a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
             }
@@ -272,15 +272,15 @@ extension StoreIntegrity {
         let layers = Set(inputs.map(\.id)).sorted()
         let count = snapshots.quarantineCount
         if let build { try await verifyContexts(among: inputs, for: build) }
-        guard layers.allSatisfy(snapshots.contains) else { throw DamagedData() }
+        guard layers.allSatisfy(snapshots.contains) else { throw CorruptDataError() }
         let value: Value
         do { value = try await operation() } catch {
             guard !Task.isCancelled else { throw error }
             _ = try? await verify(Self.suspects(among: inputs, after: error))
-            throw snapshots.hasQuarantined(anyOf: layers, since: count) ? DamagedData() : error
+            throw snapshots.hasQuarantined(anyOf: layers, since: count) ? CorruptDataError() : error
         }
-        try log.noteReads(of: layers, by: keys)
-        guard !snapshots.hasQuarantined(anyOf: layers, since: count) else { throw DamagedData() }
+        try log.recordReads(of: layers, by: keys)
+        guard !snapshots.hasQuarantined(anyOf: layers, since: count) else { throw CorruptDataError() }
         return value
     }
 
@@ -290,7 +290,7 @@ extension StoreIntegrity {
             Set(inputs.filter { $0.blob == nil && $0.created == nil }.map(\.id))
                 .filter { verified[$0] != build }.sorted()
         }
-        guard try await verify(contexts) else { throw DamagedData() }
+        guard try await verify(contexts) else { throw CorruptDataError() }
         verifiedContexts.withLock { verified in
             if verified.count >= Self.verifiedContextsMax { verified = [:] }
             for layer in contexts { verified[layer] = build }
@@ -310,7 +310,7 @@ extension StoreIntegrity {
 }
 
 /// Work used data that has been quarantined or revoked since, so it has to start again from its inputs.
-package struct DamagedData: Error, CustomStringConvertible {
+package struct CorruptDataError: Error, CustomStringConvertible {
     /// Each attempt replaces all damaged data that it finds; if there is always more, the disk is failing.
     private static let attemptsMax = 4
 
@@ -324,7 +324,7 @@ package struct DamagedData: Error, CustomStringConvertible {
     /// Runs `work` again when it throws this error; `isRetry` is false for the first attempt.
     package static func retrying<Value>(_ work: (_ isRetry: Bool) async throws -> Value) async throws -> Value {
         for attempt in 0..<attemptsMax - 1 {
-            do { return try await work(attempt > 0) } catch is DamagedData { try Task.checkCancellation() }
+            do { return try await work(attempt > 0) } catch is CorruptDataError { try Task.checkCancellation() }
         }
         return try await work(true)
     }

@@ -17,15 +17,15 @@ package import Transfer
 /// Layers that cannot be had: nobody who is known to hold them answers with the right bytes.
 package struct LayersUnavailable: Error, CustomStringConvertible {
     package var layer: Digest
-    var asked: Int
+    var holdersTried: Int
 
-    package init(layer: Digest, asked: Int) {
+    package init(layer: Digest, holdersTried: Int) {
         self.layer = layer
-        self.asked = asked
+        self.holdersTried = holdersTried
     }
 
     package var description: String {
-        "no node could send layer \(layer) (asked \(asked)); its step has to run again"
+        "no node could send layer \(layer) (asked \(holdersTried)); its step has to run again"
     }
 }
 
@@ -41,7 +41,7 @@ package struct LayerFetcher: Sendable {
     let disk: GarbageCollector
     /// Whether the cache is evicted to make space for a pull.
     private var evicts = true
-    package let standing = PeerReputation()
+    package let reputation = PeerReputation()
     /// Whose turn it is on the links.
     var priority = StreamPriority.pull
     private let puller: LayerPuller
@@ -64,7 +64,7 @@ package struct LayerFetcher: Sendable {
     /// For copies that no build waits for.
     ///
     /// They come behind all else on the links, do not count among what builds moved, and nothing goes from the disk for them.
-    package var forCopies: LayerFetcher {
+    package var forReplication: LayerFetcher {
         var fetcher = self
         fetcher.priority = .prefetch
         fetcher.counters = RuntimeCounters()
@@ -74,7 +74,7 @@ package struct LayerFetcher: Sendable {
 
     /// Makes a layer local and does not hold it; `hold` is for layers that are read afterwards.
     func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
-        if evicts { await disk.makeRoom(for: layer.bytes) }
+        if evicts { await disk.reclaimSpace(for: layer.bytes) }
         try await reporting(layer.id) {
             try await puller.pull(
                 layer.id, from: sources(of: layer.id, holders), observer: $0)
@@ -91,7 +91,7 @@ package struct LayerFetcher: Sendable {
 
     /// Makes a part of a layer local, under the part's own name.
     package func pull(_ part: LayerPart, from holders: [PeerID]) async throws {
-        if evicts { await disk.makeRoom(for: part.manifest.contentBytes) }
+        if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
         try await reporting(part.whole) {
             try await puller.pull(
                 part, from: sources(of: part.whole, holders), observer: $0)
@@ -106,8 +106,8 @@ package struct LayerFetcher: Sendable {
     ) async throws -> Value {
         // Those of registries have their blobs; packed, a layer has half its size as a rule.
         let layers = Dictionary(trees.flatMap(\.layers).map { ($0.id, $0) }) { first, _ in first }
-        await disk.makeRoom(for: layers.values.filter { $0.blob == nil }.totalBytes / 2)
-        return try await disk.makingRoom(progress) { try await integrity.checking(work) }
+        await disk.reclaimSpace(for: layers.values.filter { $0.blob == nil }.totalBytes / 2)
+        return try await disk.retryingOnDiskFull(progress) { try await integrity.checking(work) }
     }
 
     /// Runs a pull, then tells the holders that sent wrong bytes, so that they have revoked what they built on the layer.
@@ -126,7 +126,7 @@ package struct LayerFetcher: Sendable {
         } catch let error as PullFailure {
             try Task.checkCancellation()
             logger.debug("a layer could not be pulled", metadata: ["layer": "\(layer)", "error": "\(error)"])
-            throw LayersUnavailable(layer: layer, asked: error.asked)
+            throw LayersUnavailable(layer: layer, holdersTried: error.asked)
         }
     }
 
@@ -134,8 +134,8 @@ package struct LayerFetcher: Sendable {
         let known = holders.filter { $0 != dialer.selfID && dialer.isLive($0) }
         // Nodes that are not known to hold it may do so all the same: a question costs one round trip.
         let others = dialer.livePeers.map(\.id).filter { !known.contains($0) }
-        return standing.sorted(known).map { holder(of: layer, $0, isKnown: true) }
-            + standing.sorted(others).map { holder(of: layer, $0, isKnown: false) }
+        return reputation.sorted(known).map { holder(of: layer, $0, isKnown: true) }
+            + reputation.sorted(others).map { holder(of: layer, $0, isKnown: false) }
     }
 
     private func holder(of layer: Digest, _ peer: PeerID, isKnown: Bool) -> LayerHolder {
@@ -153,13 +153,13 @@ package struct LayerFetcher: Sendable {
     }
 
     private func observer(of layer: Digest) -> PullObserver {
-        let (counters, dialer, logger, standing) = (counters, dialer, logger, standing)
-        let (tally, isEarly) = (TransferTally.current, priority == .prefetch)
+        let (counters, dialer, logger, reputation) = (counters, dialer, logger, reputation)
+        let (tally, isPrefetch) = (TransferStats.current, priority == .prefetch)
         var observer = PullObserver()
         observer.received = { peer, content, _ in
             tally?.add(pulled: content, from: PeerID(rawValue: peer))
             counters.add(pulled: content, from: PeerID(rawValue: peer))
-            if isEarly { counters.add(\.layerBytesPrefetched, UInt64(content)) }
+            if isPrefetch { counters.add(\.layerBytesPrefetched, UInt64(content)) }
         }
         observer.deduplicated = { bytes in
             tally?.add(\.deduplicated, bytes)
@@ -170,16 +170,16 @@ package struct LayerFetcher: Sendable {
             counters.add(\.layerBytesResumed, UInt64(bytes))
         }
         observer.lied = { peer in
-            standing.demote(PeerID(rawValue: peer))
+            reputation.distrust(PeerID(rawValue: peer))
             logger.warning(
                 "a node sent wrong bytes for a layer and is asked last from now on",
                 metadata: ["layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))"])
         }
-        observer.failed = { peer, why in
+        observer.failed = { peer, reason in
             logger.debug(
                 "a node did not send a whole layer",
                 metadata: [
-                    "layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))", "error": "\(why)",
+                    "layer": "\(layer)", "node": "\(dialer.name(of: PeerID(rawValue: peer)))", "error": "\(reason)",
                 ])
         }
         return observer
@@ -190,8 +190,8 @@ package struct LayerFetcher: Sendable {
         if blobs.contains(blob.digest) { return true }
         // Those that serve others first may not even have it: they are waited for when all others were asked.
         let peers = dialer.livePeers.map(\.id)
-        var turns = (peers.filter { $0 == first } + peers.filter { $0 != first }).map { (peer: $0, waits: false) }[...]
-        while let (peer, waits) = turns.popFirst() {
+        var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map { (peer: $0, waits: false) }[...]
+        while let (peer, waits) = candidates.popFirst() {
             try Task.checkCancellation()
             do {
                 try await pull(blob, from: peer, waits: waits)
@@ -199,7 +199,7 @@ package struct LayerFetcher: Sendable {
             } catch is CancellationError {
                 throw CancellationError()
             } catch TransferError.busy {
-                turns.append((peer: peer, waits: true))
+                candidates.append((peer: peer, waits: true))
             } catch TransferError.wrongBlob {
                 await integrity.report(blob.digest, to: [peer])
             } catch {
@@ -216,7 +216,7 @@ package struct LayerFetcher: Sendable {
             try await self.blobs.pullBlob(blob.digest, from: stream, waits: waits) { pulled.add($0) }
         }
         counters.add(pulled: pulled.value, from: peer)
-        TransferTally.current?.add(pulled: pulled.value, from: peer)
+        TransferStats.current?.add(pulled: pulled.value, from: peer)
     }
 }
 
@@ -253,7 +253,7 @@ extension LayerFetcher {
                 var attempts = 0
                 while !held.hold([layer.id]) {
                     guard attempts < Self.holdAttemptsMax else {
-                        throw LayersUnavailable(layer: layer.id, asked: attempts)
+                        throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
                     }
                     attempts += 1
                     try await fetch(layer, from: reading.tree.holders)
@@ -298,7 +298,7 @@ extension LayerFetcher {
                 try await pull(part, from: tree.holders)
                 layers.append(LayerDescriptor(id: part.manifest.id, bytes: part.manifest.contentBytes))
             }
-            TransferTally.current?.add(\.leftOut, part.leftOutBytes)
+            TransferStats.current?.add(\.leftOut, part.leftOutBytes)
             counters.add(\.layerBytesLeftOut, UInt64(part.leftOutBytes))
         }
         return LayerChain(layers)
@@ -314,7 +314,7 @@ extension LayerFetcher {
             group.addTask { try await body() }
             group.addTask {
                 while true {
-                    try await Task.sleep(for: leases.period)
+                    try await Task.sleep(for: leases.interval)
                     await renewLeases(on: tree)
                 }
             }
@@ -346,16 +346,16 @@ extension ContentSelector {
 ///
 /// Until this node starts again: a disk that damages what it holds does so again.
 package final class PeerReputation: Sendable {
-    private let demoted = Mutex<Set<PeerID>>([])
+    private let distrusted = Mutex<Set<PeerID>>([])
 
-    func demote(_ peer: PeerID) { demoted.withLock { _ = $0.insert(peer) } }
+    func distrust(_ peer: PeerID) { distrusted.withLock { _ = $0.insert(peer) } }
 
     /// The peers that have sent wrong bytes.
-    var demotedPeers: Set<PeerID> { demoted.withLock { $0 } }
+    var distrustedPeers: Set<PeerID> { distrusted.withLock { $0 } }
 
     /// The peers in their order, demoted ones behind all others.
     func sorted(_ peers: [PeerID]) -> [PeerID] {
-        let demoted = demoted.withLock { $0 }
-        return peers.filter { !demoted.contains($0) } + peers.filter(demoted.contains)
+        let distrusted = distrusted.withLock { $0 }
+        return peers.filter { !distrusted.contains($0) } + peers.filter(distrusted.contains)
     }
 }

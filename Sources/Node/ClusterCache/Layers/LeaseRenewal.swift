@@ -6,15 +6,15 @@ package import OCI
 /// Asks peers to keep layers that this node, or a build of it, will come for.
 package struct LeaseRenewal: Sendable {
     /// Well below the 30 s that a lease lasts, so that one lost question costs nothing.
-    package static let periodDefault = Duration.seconds(8)
+    package static let defaultInterval = Duration.seconds(8)
 
     let dialer: any PeerDialer
     /// Between two renewals.
-    package let period: Duration
+    package let interval: Duration
     let logger: Logger
 
-    package init(dialer: any PeerDialer, period: Duration, logger: Logger) {
-        (self.dialer, self.period, self.logger) = (dialer, period, logger)
+    package init(dialer: any PeerDialer, interval: Duration, logger: Logger) {
+        (self.dialer, self.interval, self.logger) = (dialer, interval, logger)
     }
 
     /// Renews the leases of `owner` once, and ends the earlier leases of the `released` owners.

@@ -16,22 +16,22 @@ package final class Prefetcher: Sendable {
     /// Trees that may wait; more would be for steps that are far away.
     private static let waitingMax = 64
     /// Trees of which it is remembered what came; more are of steps that never ran here.
-    private static let broughtMax = 256
+    private static let prefetchedMax = 256
 
     private struct State {
         var waiting: [SnapshotSelection] = []
         var isRunning = false
         /// What is on its way, and the word to stop.
-        var current: (reading: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
-        var giveWay: [CheckedContinuation<Void, Never>] = []
+        var current: (selection: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
+        var preempt: [CheckedContinuation<Void, Never>] = []
         /// What has come of trees that no step has read yet, oldest first.
-        var brought: [(tree: Digest, moved: MovedBytes)] = []
+        var prefetched: [(tree: Digest, moved: MovedBytes)] = []
 
         /// Takes out what has one of these layers to bring.
-        mutating func setAside(_ layers: Set<Digest>) -> [SnapshotSelection] {
-            let aside = waiting.filter { $0.hasAny(of: layers) }
+        mutating func removeWaiting(_ layers: Set<Digest>) -> [SnapshotSelection] {
+            let removed = waiting.filter { $0.hasAny(of: layers) }
             waiting.removeAll { $0.hasAny(of: layers) }
-            return aside
+            return removed
         }
     }
 
@@ -40,16 +40,16 @@ package final class Prefetcher: Sendable {
     private let state = Mutex(State())
 
     package init(_ fetcher: LayerFetcher, jobs: TaskRegistry) {
-        var behind = fetcher
-        behind.priority = .prefetch
-        self.fetcher = behind
+        var background = fetcher
+        background.priority = .prefetch
+        self.fetcher = background
         self.jobs = jobs
     }
 
     /// Begins with those trees of which something is missing here.
-    package func add(_ readings: [SnapshotSelection]) {
-        let missing = readings.filter { reading in
-            reading.tree.chain.layers.contains { !fetcher.snapshots.contains($0.id) }
+    package func add(_ selections: [SnapshotSelection]) {
+        let missing = selections.filter { selection in
+            selection.tree.chain.layers.contains { !fetcher.snapshots.contains($0.id) }
         }
         guard !missing.isEmpty else { return }
         let isFirst = state.withLock { state in
@@ -64,55 +64,55 @@ package final class Prefetcher: Sendable {
     ///
     /// Whoever waits for the layers adds the trees again when they are here: a tree may share only its base with what the
     /// step grows from.
-    package func giveWay(to layers: [Digest]) async -> [SnapshotSelection] {
+    package func preempt(to layers: [Digest]) async -> [SnapshotSelection] {
         let missing = Set(layers.filter { !fetcher.snapshots.contains($0) })
         guard !missing.isEmpty else { return [] }
-        let (aside, current) = state.withLock { ($0.setAside(missing), $0.current?.reading) }
-        guard let current, current.hasAny(of: missing) else { return aside }
+        let (removed, current) = state.withLock { ($0.removeWaiting(missing), $0.current?.selection) }
+        guard let current, current.hasAny(of: missing) else { return removed }
         await withCheckedContinuation { continuation in
             let stop = state.withLock { state -> AsyncStream<Void>.Continuation? in
-                guard let current = state.current, current.reading.hasAny(of: missing) else { return nil }
-                state.giveWay.append(continuation)
+                guard let current = state.current, current.selection.hasAny(of: missing) else { return nil }
+                state.preempt.append(continuation)
                 return current.stop
             }
             if let stop { stop.finish() } else { continuation.resume() }
         }
-        return [current] + aside
+        return [current] + removed
     }
 
     /// What has come of a tree, once: it counts with the step that reads the tree first.
-    package func claim(_ tree: LayerChain) -> MovedBytes {
+    package func takeStats(_ tree: LayerChain) -> MovedBytes {
         state.withLock { state in
-            let mine = state.brought.filter { $0.tree == tree.id }
-            state.brought.removeAll { $0.tree == tree.id }
+            let mine = state.prefetched.filter { $0.tree == tree.id }
+            state.prefetched.removeAll { $0.tree == tree.id }
             return mine.reduce(MovedBytes()) { $0 + $1.moved }
         }
     }
 
-    private func note(_ moved: MovedBytes, of tree: LayerChain) {
-        var early = moved
-        early.prefetched = moved.pulled
+    private func record(_ moved: MovedBytes, of tree: LayerChain) {
+        var stats = moved
+        stats.prefetched = moved.pulled
         // The step itself counts what it does without.
-        early.leftOut = 0
-        guard early != MovedBytes() else { return }
+        stats.leftOut = 0
+        guard stats != MovedBytes() else { return }
         state.withLock { state in
-            state.brought.append((tree.id, early))
-            if state.brought.count > Self.broughtMax { state.brought.removeFirst() }
+            state.prefetched.append((tree.id, stats))
+            if state.prefetched.count > Self.prefetchedMax { state.prefetched.removeFirst() }
         }
     }
 
     private func work() async {
-        while !Task.isCancelled, let (reading, stop) = next() {
+        while !Task.isCancelled, let (selection, stop) = next() {
             await withTaskGroup(of: Void.self) { group in
-                group.addTask { await self.fetch(reading) }
+                group.addTask { await self.fetch(selection) }
                 group.addTask { for await _ in stop {} }
                 await group.next()
                 group.cancelAll()
             }
             let waiting = state.withLock { state in
                 state.current = nil
-                defer { state.giveWay = [] }
-                return state.giveWay
+                defer { state.preempt = [] }
+                return state.preempt
             }
             for continuation in waiting { continuation.resume() }
         }
@@ -124,21 +124,21 @@ package final class Prefetcher: Sendable {
                 state.isRunning = false
                 return nil
             }
-            let reading = state.waiting.removeFirst()
+            let selection = state.waiting.removeFirst()
             let (stream, continuation) = AsyncStream.makeStream(of: Void.self)
-            state.current = (reading, continuation)
-            return (reading, stream)
+            state.current = (selection, continuation)
+            return (selection, stream)
         }
     }
 
-    private func fetch(_ reading: SnapshotSelection) async {
-        let (held, tally) = (LayerPins(fetcher.snapshots), TransferTally())
+    private func fetch(_ selection: SnapshotSelection) async {
+        let (held, tally) = (LayerPins(fetcher.snapshots), TransferStats())
         defer {
             held.release()
-            note(tally.value, of: reading.tree.chain)
+            record(tally.value, of: selection.tree.chain)
         }
         do {
-            _ = try await TransferTally.$current.withValue(tally) { try await fetcher.hold(reading, in: held) }
+            _ = try await TransferStats.$current.withValue(tally) { try await fetcher.hold(selection, in: held) }
         } catch {
             // The step pulls it itself, or says why not.
             fetcher.logger.debug("cannot prefetch a tree", metadata: ["error": "\(error)"])

@@ -18,9 +18,9 @@ internal import Tasks
 package actor Invalidations {
     private static let retryDelay = Duration.seconds(1)
     /// Covers an executor that refreshed a step after its coordinator died.
-    private static let antiEntropyPeriod = Duration.seconds(30)
+    private static let antiEntropyInterval = Duration.seconds(30)
     /// A sweep reads all records, so one follows another after this pause; lookups do not depend on sweeps.
-    private static let sweepPause = Duration.seconds(5)
+    private static let sweepDelay = Duration.seconds(5)
     /// About 220 KB.
     private static let entriesPerMessage = 4_096
 
@@ -66,11 +66,11 @@ package actor Invalidations {
         jobs.start { [requests = sweeps.stream] in
             for await _ in requests {
                 await self.sweep()
-                try? await Task.sleep(for: Self.sweepPause)
+                try? await Task.sleep(for: Self.sweepDelay)
             }
         }
         jobs.start { [dialer] in
-            while (try? await Task.sleep(for: Self.antiEntropyPeriod)) != nil {
+            while (try? await Task.sleep(for: Self.antiEntropyInterval)) != nil {
                 if let peer = dialer.livePeers.randomElement() { await self.repair(peer.id) }
             }
         }

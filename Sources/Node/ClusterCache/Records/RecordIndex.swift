@@ -17,7 +17,7 @@ package import Telemetry
 /// A hit in a peer's Bloom digest is a hint; only the peer's own answer counts (DESIGN promise P6).
 package final class RecordIndex: Sendable {
     /// What a peer is told of stays so long: time to decide, to open a stream, and for the first request.
-    package static let leaseTime = Duration.seconds(30)
+    package static let leaseTTL = Duration.seconds(30)
 
     private let store: RecordStore
     private let snapshots: SnapshotStore
@@ -28,11 +28,11 @@ package final class RecordIndex: Sendable {
     package var meters: Meters { counters.meters }
     private let logger: Logger
     private let leases = Mutex(LeaseTable())
-    private let uses = Mutex(UseLog())
+    private let uses = Mutex(UseThrottle())
     /// Says which records are obsolete; those are neither found nor stored.
     package let invalidations: Invalidations
     /// One datagram each, for every step of a build that has moved or that comes before the digests.
-    private static let askedWithoutHintMax = 32
+    private static let queriedWithoutHintMax = 32
 
     package init(
         store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, invalidations: Invalidations,
@@ -64,7 +64,7 @@ package final class RecordIndex: Sendable {
         guard let record else { return nil }
         let layers = record.outputs.layers
         guard layers.allSatisfy({ snapshots.contains($0.id) }) else { return nil }
-        guard leases.withLock({ leases in !layers.contains { leases.isCondemned($0.id) } }) else { return nil }
+        guard leases.withLock({ leases in !layers.contains { leases.isEvicting($0.id) } }) else { return nil }
         let found = FoundRecord(record, holders: [dialer.selfID])
         return record.key != record.canonicalKey || isValid(found) ? found : nil
     }
@@ -90,7 +90,7 @@ package final class RecordIndex: Sendable {
     /// The bytes of the layers of this node's own record, for a peer that may come for it.
     package func bytes(of key: CacheKey) -> UInt64? {
         guard let record = localOrKeyOnly(key) else { return nil }
-        noteUse(of: key)
+        recordUse(of: key)
         return UInt64(clamping: record.result.outputs.layers.totalBytes)
     }
 
@@ -99,13 +99,13 @@ package final class RecordIndex: Sendable {
         guard let record = localOrKeyOnly(key) else { return nil }
         let layers = record.result.outputs.layers.map(\.id)
         guard leases.withLock({ $0.grant(layers, to: owner, at: Self.now) }) else { return nil }
-        noteUse(of: key)
+        recordUse(of: key)
         return record
     }
 
     /// Notes that a record of this node was used, under all its keys: what was used lately is collected last, and
     /// published first.
-    private func noteUse(of key: CacheKey) {
+    private func recordUse(of key: CacheKey) {
         let now = UnixTime.seconds
         guard uses.withLock({ $0.isDue(key, at: now) }) else { return }
         do {
@@ -119,16 +119,16 @@ package final class RecordIndex: Sendable {
     }
 
     /// Notes the use of trees that no record names, such as clients' directories.
-    package func noteUse(of chain: LayerChain, _ kind: LayerFacts.Kind, _ text: String) {
+    package func recordUse(of chain: LayerChain, _ kind: LayerMetadata.Kind, _ text: String) {
         let now = UnixTime.seconds
         for layer in chain.layers {
-            store.noteUse(of: layer.id, LayerFacts(bytes: layer.bytes, created: now, kind: kind, text: text))
+            store.recordUse(of: layer.id, LayerMetadata(bytes: layer.bytes, created: now, kind: kind, text: text))
         }
     }
 
     /// Whether a peer was told that the layer is here, or it is being collected.
-    package func isPromised(_ layer: Digest) -> Bool {
-        leases.withLock { $0.isPinned(layer, at: Self.now) || $0.isCondemned(layer) }
+    package func isLeasedOrEvicting(_ layer: Digest) -> Bool {
+        leases.withLock { $0.isPinned(layer, at: Self.now) || $0.isEvicting(layer) }
     }
 
     /// Whether the layer is under a lease.
@@ -149,10 +149,10 @@ package final class RecordIndex: Sendable {
     }
 
     /// Begins the collection of those layers on which no peer has a lease: their records are not found any more.
-    package func condemn(_ layers: [Digest]) -> [Digest] { leases.withLock { $0.condemn(layers, at: Self.now) } }
+    package func beginEviction(_ layers: [Digest]) -> [Digest] { leases.withLock { $0.beginEviction(layers, at: Self.now) } }
 
     /// Ends the collection, whatever came of it.
-    package func finishCollection(of layers: [Digest]) { leases.withLock { $0.finish(layers) } }
+    package func finishEviction(of layers: [Digest]) { leases.withLock { $0.finish(layers) } }
 
     private static let origin = ContinuousClock.now
     private static var now: MonotonicInstant {
@@ -168,15 +168,15 @@ package final class RecordIndex: Sendable {
     ///
     /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest
     /// has not come yet are always asked. Records that fail `accepts` are passed over; by default, invalid and key-only ones.
-    package func find(_ key: CacheKey, asksAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
+    package func find(_ key: CacheKey, queriesAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
         let accepts = accepts ?? { self.isValid($0) && !$0.isKeyOnly }
         // First, so that a digest which comes meanwhile counts in one of the two ways.
         let live = dialer.livePeers.map(\.id)
-        let peers = asksAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
+        let peers = queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
         if let record = await findByDigests(key, accepts) { return record }
         // A refreshed result is made without a claim, so no arbiter knows it while the digest of its holder spreads.
         let refresher = [invalidations.table[key]?.holder].compactMap(\.self).filter(live.contains)
-        for (peer, answer) in await ask(refresher + peers.prefix(Self.askedWithoutHintMax), for: key, areHinted: false)
+        for (peer, answer) in await query(refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
         {
             // The question is a datagram, which may be lost.
             guard answer != .denied, answer != .silent || refresher.contains(peer),
@@ -194,7 +194,7 @@ package final class RecordIndex: Sendable {
 
     private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
         if let record = localOrKeyOnly(key), await accepts(record) {
-            noteUse(of: key)
+            recordUse(of: key)
             meters.note { $0.foundHere += 1 }
             return record
         }
@@ -202,7 +202,7 @@ package final class RecordIndex: Sendable {
         var effect = search.handle(.hinted(await digests.holders(of: key).filter(dialer.isLive)))
         while true {
             switch effect {
-            case .ask(let peers): effect = search.handle(.answered(await ask(peers, for: key)))
+            case .ask(let peers): effect = search.handle(.answered(await query(peers, for: key)))
             case .confirm(let peer):
                 var record = await confirm(key, at: peer)
                 if let found = record, await !accepts(found) { record = nil }
@@ -216,7 +216,7 @@ package final class RecordIndex: Sendable {
     }
 
     /// Asks all peers at once whether they hold the key.
-    private func ask(
+    private func query(
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
         let answers = await withTaskGroup(of: (peer: PeerID, answer: HaveQuestions.Answer?).self) { group in
@@ -302,20 +302,20 @@ extension FoundRecord {
 }
 
 /// Lets the use of a cache key be noted once a minute, however often it is used: a note costs look-ups and a write.
-struct UseLog: Sendable {
+struct UseThrottle: Sendable {
     /// Seconds between two notes of one key.
     static let interval: Int64 = 60
     /// Keys that are told apart; with more, all are forgotten and noted anew.
     static let keysMax = 65_536
 
-    private var notedAt: [CacheKey: Int64] = [:]
+    private var recordedAt: [CacheKey: Int64] = [:]
 
     /// Whether a use of `key` at `now`, in Unix seconds, is to be noted; it counts as noted then.
     mutating func isDue(_ key: CacheKey, at now: Int64) -> Bool {
         // A clock that was set back silences no key.
-        if let last = notedAt[key], (0..<Self.interval).contains(now - last) { return false }
-        if notedAt.count >= Self.keysMax, notedAt[key] == nil { notedAt = [:] }
-        notedAt[key] = now
+        if let last = recordedAt[key], (0..<Self.interval).contains(now - last) { return false }
+        if recordedAt.count >= Self.keysMax, recordedAt[key] == nil { recordedAt = [:] }
+        recordedAt[key] = now
         return true
     }
 }

@@ -15,12 +15,12 @@ internal import SwiftProtobuf
 /// collection.
 package actor RecordReconciliation {
     /// Keys in one question: their records come back whole.
-    private static let keysAtOnceMax = 64
+    private static let keysPerRequestMax = 64
     /// Records that are compared with one peer, the latest ones.
     private static let keysMax = 65_536
-    private static let pause = Duration.seconds(5)
+    private static let retryDelay = Duration.seconds(5)
 
-    private var reunion: Reconciliation
+    private var state: Reconciliation
     private let store: RecordStore
     private let records: RecordIndex
     private let fetcher: LayerFetcher
@@ -32,7 +32,7 @@ package actor RecordReconciliation {
         store: RecordStore, records: RecordIndex, fetcher: LayerFetcher, dialer: any PeerDialer, jobs: TaskRegistry,
         logger: Logger
     ) {
-        reunion = Reconciliation(started: UnixTime.seconds)
+        state = Reconciliation(started: UnixTime.seconds)
         self.store = store
         self.records = records
         var background = fetcher
@@ -60,14 +60,14 @@ package actor RecordReconciliation {
     }
 
     private func handle(_ event: Reconciliation.Event) {
-        for effect in reunion.handle(event) {
+        for effect in state.handle(event) {
             switch effect {
             case .compare(let peer, let since, let number):
                 jobs.start { await self.compare(with: peer, since: since, number: number) }
-            case .rest(let peer):
+            case .scheduleRetry(let peer):
                 jobs.start {
-                    guard (try? await Task.sleep(for: Self.pause)) != nil else { return }
-                    await self.handle(.rested(peer))
+                    guard (try? await Task.sleep(for: Self.retryDelay)) != nil else { return }
+                    await self.handle(.retryDue(peer))
                 }
             }
         }
@@ -78,10 +78,10 @@ package actor RecordReconciliation {
         let seconds = try await stream.receive(Peerbuild_Peer_V1_ReconcileRequest.self).ageSeconds
         try await stream.send(Google_Protobuf_Empty())
         await stream.finish()
-        handle(.asked(peer, since: UnixTime.seconds - Int64(seconds)))
+        handle(.requested(peer, since: UnixTime.seconds - Int64(seconds)))
     }
 
-    private func ask(_ peer: PeerID, since: Int64) async throws {
+    private func requestComparison(_ peer: PeerID, since: Int64) async throws {
         let request = Peerbuild_Peer_V1_ReconcileRequest.with { $0.ageSeconds = UInt32(clamping: UnixTime.seconds - since) }
         let _: Google_Protobuf_Empty = try await dialer.call(.reunion, at: peer, request)
     }
@@ -91,14 +91,14 @@ package actor RecordReconciliation {
             var hasBetter = false
             var keys = try store.keys(recordedSince: since, atMost: Self.keysMax)[...]
             while !keys.isEmpty {
-                let some = Array(keys.prefix(Self.keysAtOnceMax))
+                let some = Array(keys.prefix(Self.keysPerRequestMax))
                 keys = keys.dropFirst(some.count)
                 let answers = try await PeerCalls(dialer: dialer).have(some, at: peer)
                 for (key, theirs) in zip(some, answers) {
-                    if let theirs, try await settle(key, theirs, of: peer) { hasBetter = true }
+                    if let theirs, try await reconcile(key, theirs, of: peer) { hasBetter = true }
                 }
             }
-            if hasBetter { try await ask(peer, since: since) }
+            if hasBetter { try await requestComparison(peer, since: since) }
             handle(.compared(peer, number: number))
         } catch {
             logger.debug(
@@ -111,7 +111,7 @@ package actor RecordReconciliation {
     /// Takes a peer's result in place of this node's own if it ranks before it; the layers come first.
     ///
     /// - Returns: whether the own one ranks before the peer's.
-    private func settle(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
+    private func reconcile(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
         guard !theirs.isKeyOnly, let own = try store.record(for: key), !FoundRecord(own, holders: []).isKeyOnly,
             records.isValid(FoundRecord(own, holders: [])),
             records.isValid(theirs)

@@ -16,7 +16,7 @@ package struct ReplicaReceiver: Sendable {
     /// Other keys of one result that travel with it.
     static let aliasesMax = 1_024
     /// A giver sends its next result at once.
-    private static let offerLimit = Duration.seconds(30)
+    private static let offerTimeout = Duration.seconds(30)
 
     private let stores: NodeStores
     private let records: RecordIndex
@@ -30,27 +30,27 @@ package struct ReplicaReceiver: Sendable {
         stores: NodeStores, records: RecordIndex, fetcher: LayerFetcher, cluster: ClusterShell, digests: CacheMapShell
     ) {
         self.stores = stores
-        (self.records, self.fetcher, disk) = (records, fetcher.forCopies, fetcher.disk)
+        (self.records, self.fetcher, disk) = (records, fetcher.forReplication, fetcher.disk)
         self.cluster = cluster
         self.digests = digests
     }
 
     /// Answers each result that the peer offers, once it is durable here or refused, until the peer ends the stream.
-    package func serve(_ stream: any PeerStream, from giver: PeerID) async throws {
-        var answer = Peerbuild_Peer_V1_CopyAnswer()
+    package func serve(_ stream: any PeerStream, from source: PeerID) async throws {
+        var response = Peerbuild_Peer_V1_CopyAnswer()
         while true {
             // After the record is stored: a drain that begins later finds it, and gives it on.
-            answer.draining = cluster.isDraining
-            try await stream.send(answer)
-            let late = PeerCallError.malformed("no result within \(Self.offerLimit)")
-            let next = try await withTimeLimit(Self.offerLimit, orThrow: late) { try await stream.receive() }
-            guard let next, !answer.draining else { return await stream.finish() }
-            answer = try await take(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: giver)
+            response.draining = cluster.isDraining
+            try await stream.send(response)
+            let late = PeerCallError.malformed("no result within \(Self.offerTimeout)")
+            let next = try await withTimeLimit(Self.offerTimeout, orThrow: late) { try await stream.receive() }
+            guard let next, !response.draining else { return await stream.finish() }
+            response = try await receive(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: source)
         }
     }
 
-    private func take(
-        _ offer: Peerbuild_Peer_V1_CopyOffer, from giver: PeerID
+    private func receive(
+        _ offer: Peerbuild_Peer_V1_CopyOffer, from source: PeerID
     ) async throws -> Peerbuild_Peer_V1_CopyAnswer {
         guard offer.aliases.count <= Self.aliasesMax else {
             throw PeerCallError.malformed("\(offer.aliases.count) aliases")
@@ -71,23 +71,23 @@ package struct ReplicaReceiver: Sendable {
         }
         let held = LayerPins(stores.snapshots)
         defer { held.release() }
-        var answer = Peerbuild_Peer_V1_CopyAnswer()
+        var response = Peerbuild_Peer_V1_CopyAnswer()
         do {
             if records.local(record.key) == nil {
-                answer.bytes = try await pull(record, from: giver, bytesMax: offer.bytesMax, into: held)
+                response.bytes = try await pull(record, from: source, bytesMax: offer.bytesMax, into: held)
             }
-            try await keep(record, aliases)
+            try await store(record, aliases)
         } catch {
             try Task.checkCancellation()
             return .with { $0.refusal = "\(error)" }
         }
-        if records.local(record.key) == nil { answer.refusal = "it is removing a layer of the result" }
-        return answer
+        if records.local(record.key) == nil { response.refusal = "it is removing a layer of the result" }
+        return response
     }
 
     /// Brings the layers here, and the blobs that images know them by; returns the bytes of the layers that were missing.
     private func pull(
-        _ record: CacheRecord, from giver: PeerID, bytesMax: Int64, into held: LayerPins
+        _ record: CacheRecord, from source: PeerID, bytesMax: Int64, into held: LayerPins
     ) async throws -> Int64 {
         let chains = record.outputs.compactMap(\.self)
         var seen: Set<Digest> = []
@@ -96,19 +96,19 @@ package struct ReplicaReceiver: Sendable {
         guard bytesMax <= 0 || missing.totalBytes <= bytesMax else {
             throw VertexFailure("it lacks \(missing.totalBytes) bytes, more than the result is worth")
         }
-        guard await disk.makeRoom(forCopyOf: missing.totalBytes) else { throw NoRoom() }
+        guard await disk.reclaimSpace(forReplicaOf: missing.totalBytes) else { throw NoSpace() }
         for chain in chains {
-            try await fetcher.hold(chain, from: [giver], in: held)
+            try await fetcher.hold(chain, from: [source], in: held)
         }
         // The result is whole without them: an export gets a missing blob elsewhere.
-        for blob in missing.compactMap(\.blob) where await disk.makeRoom(forCopyOf: blob.size) {
-            _ = try await fetcher.fetchBlob(blob, first: giver)
+        for blob in missing.compactMap(\.blob) where await disk.reclaimSpace(forReplicaOf: blob.size) {
+            _ = try await fetcher.fetchBlob(blob, first: source)
         }
         return missing.totalBytes
     }
 
     /// Stores and announces what this node lacks of a record; a result that it has under one of the keys stays.
-    private func keep(_ record: CacheRecord, _ aliases: [(CacheKey, Lineage)]) async throws {
+    private func store(_ record: CacheRecord, _ aliases: [(CacheKey, Lineage)]) async throws {
         var key = record.key
         if records.local(key) != nil, let own = try stores.records.record(for: key) {
             key = own.key
@@ -122,7 +122,7 @@ package struct ReplicaReceiver: Sendable {
         }
     }
 
-    private struct NoRoom: Error, CustomStringConvertible {
+    private struct NoSpace: Error, CustomStringConvertible {
         var description: String { "its disk has no room" }
     }
 }

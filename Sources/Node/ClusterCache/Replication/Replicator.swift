@@ -17,21 +17,21 @@ internal import Tasks
 /// with full disks do not send each other for ever what they have just collected.
 package actor Replicator {
     /// The state of the last pass.
-    package struct Tally: Sendable {
+    package struct Status: Sendable {
         /// Results that have too few copies.
-        package var left = 0
+        package var remaining = 0
         /// Results that have enough of them.
-        package var kept = 0
+        package var complete = 0
         /// Bytes of layers that have moved, in all passes.
         package var bytes: Int64 = 0
         /// Why a result was not taken, the last time that happened.
-        package var obstacle: String?
+        package var lastError: String?
     }
 
     /// Results whose records are read, and whose layers are held, at a time.
-    private static let resultsAtOnce = 256
+    private static let batchSize = 256
     /// Streams to one node: a small result waits for round trips and disks most of its time.
-    private static let lanes = 4
+    private static let streamsPerTarget = 4
     /// Time between checks for results that lack replicas, and so the time for which a new result has none.
     private static let checkInterval = Duration.seconds(5)
     /// Checks between passes while there are no new results and the members are unchanged: ten minutes.
@@ -43,11 +43,11 @@ package actor Replicator {
     private let records: RecordIndex
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
-    private var given: [CacheKey: (keepers: [PeerID], lastUsed: Int64)] = [:]
+    private var replicated: [CacheKey: (keepers: [PeerID], lastUsed: Int64)] = [:]
     /// Of the page that is being given.
     private var plan = ReplicationPlan([], copies: 0, among: [])
     /// Changes while a pass goes on.
-    package private(set) var tally = Tally()
+    package private(set) var status = Status()
 
     /// Wants `copies` other nodes to keep each result whose step took `costMin` seconds, and those that it stands on.
     package init(
@@ -64,61 +64,61 @@ package actor Replicator {
 
     /// Maintains `--min-copies` until the task is cancelled.
     package func run(counters: RuntimeCounters, logger: Logger) async {
-        var last: (executed: UInt64, takers: [PeerID])?
+        var last: (executed: UInt64, targets: [PeerID])?
         var (checks, hasWarned) = (0, false)
         while (try? await Task.sleep(for: Self.checkInterval)) != nil {
-            let now = (executed: counters.current.verticesExecuted, takers: dialer.peersInService)
+            let now = (executed: counters.current.verticesExecuted, targets: dialer.peersInService)
             checks = last.map { $0 == now } == true ? checks + 1 : 0
             last = now
             // Two passes follow a change, because a result is counted shortly before its record is stored.
             guard checks == 1 || checks.isMultiple(of: Self.checksPerIdlePass) else { continue }
-            await pass()
-            if tally.left > 0, !hasWarned, let obstacle = tally.obstacle {
-                logger.warning("--min-copies is \(copies + 1), and \(tally.left) results have fewer: \(obstacle)")
+            await runPass()
+            if status.remaining > 0, !hasWarned, let lastError = status.lastError {
+                logger.warning("--min-copies is \(copies + 1), and \(status.remaining) results have fewer: \(lastError)")
             }
-            hasWarned = tally.left > 0
+            hasWarned = status.remaining > 0
         }
     }
 
     /// Offers each result that lacks copies; ends early when the task is cancelled.
     ///
     /// The caller runs one pass at a time.
-    package func pass() async {
-        do { try await giveAll() } catch {
+    package func runPass() async {
+        do { try await replicateAll() } catch {
             guard !(error is CancellationError) else { return }
-            tally.left = max(1, tally.left)
-            tally.obstacle = "\(error)"
+            status.remaining = max(1, status.remaining)
+            status.lastError = "\(error)"
         }
     }
 
-    private func giveAll() async throws {
+    private func replicateAll() async throws {
         let entries = try await BlockingThread.run { [stores, costMin] in
             try stores.records.entries(worth: costMin)
         }
-        var takers = dialer.peersInService
-        let (counted, listed) = (Set(takers), Set(entries.map(\.key)))
-        given = given.filter { listed.contains($0.key) }.mapValues {
+        var targets = dialer.peersInService
+        let (counted, listed) = (Set(targets), Set(entries.map(\.key)))
+        replicated = replicated.filter { listed.contains($0.key) }.mapValues {
             ($0.keepers.filter(counted.contains), $0.lastUsed)
         }
-        let lacking = entries.filter { (given[$0.key]?.keepers.count ?? 0) < copies }
-        (tally.left, tally.kept) = (lacking.count, entries.count - lacking.count)
-        tally.obstacle = takers.count < copies ? Self.shortage(of: takers.count) : nil
-        let possible = min(copies, takers.count)
+        let underReplicated = entries.filter { (replicated[$0.key]?.keepers.count ?? 0) < copies }
+        (status.remaining, status.complete) = (underReplicated.count, entries.count - underReplicated.count)
+        status.lastError = targets.count < copies ? Self.tooFewTargets(of: targets.count) : nil
+        let possible = min(copies, targets.count)
         var rest = entries.filter { entry in
-            given[entry.key].map { $0.keepers.count < possible || $0.lastUsed < entry.lastUsed } ?? true
+            replicated[entry.key].map { $0.keepers.count < possible || $0.lastUsed < entry.lastUsed } ?? true
         }[...]
-        while !rest.isEmpty, !takers.isEmpty {
-            try await give(rest.prefix(Self.resultsAtOnce), to: takers)
-            rest = rest.dropFirst(Self.resultsAtOnce)
-            takers.removeAll(where: plan.failed.contains)
+        while !rest.isEmpty, !targets.isEmpty {
+            try await replicate(rest.prefix(Self.batchSize), to: targets)
+            rest = rest.dropFirst(Self.batchSize)
+            targets.removeAll(where: plan.failed.contains)
         }
     }
 
-    private static func shortage(of takers: Int) -> String {
-        takers == 0 ? "no other node takes copies" : "only \(takers + 1) nodes take copies"
+    private static func tooFewTargets(of targets: Int) -> String {
+        targets == 0 ? "no other node takes copies" : "only \(targets + 1) nodes take copies"
     }
 
-    private func give(_ entries: ArraySlice<MapEntry>, to takers: [PeerID]) async throws {
+    private func replicate(_ entries: ArraySlice<MapEntry>, to targets: [PeerID]) async throws {
         let held = LayerPins(stores.snapshots)
         defer { held.release() }
         var page: [CacheRecord] = []
@@ -127,23 +127,23 @@ package actor Replicator {
                 held.hold(record.outputs.layers.map(\.id))
             {
                 page.append(record)
-            } else if (given[entry.key]?.keepers.count ?? 0) < copies {
+            } else if (replicated[entry.key]?.keepers.count ?? 0) < copies {
                 // Its layers have gone: nothing is there to lose.
-                tally.left -= 1
+                status.remaining -= 1
             }
         }
-        let offers = try page.map { CopyCall.offer($0, aliases: try stores.records.aliasesWithReads(of: $0.key)) }
+        let offers = try page.map { ReplicationClient.offer($0, aliases: try stores.records.aliasesWithReads(of: $0.key)) }
         let hints = await digests.holders(of: page.map(\.key))
         plan = ReplicationPlan(
-            zip(page, hints).map { .init(anchor: Self.anchor(of: $0), hinted: $1 + (given[$0.key]?.keepers ?? [])) },
-            copies: copies, among: takers)
-        for record in page { note([], keep: record) }
+            zip(page, hints).map { .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.keepers ?? [])) },
+            copies: copies, among: targets)
+        for record in page { update([], of: record) }
         while case let round = plan.nextRound(), !round.isEmpty {
             await withDiscardingTaskGroup { [page] group in
-                for (taker, results) in round {
-                    for lane in 0..<min(Self.lanes, results.count) {
-                        let some = stride(from: lane, to: results.count, by: Self.lanes).map { results[$0] }
-                        group.addTask { await self.give(some, of: page, offers, to: taker) }
+                for (target, results) in round {
+                    for stream in 0..<min(Self.streamsPerTarget, results.count) {
+                        let some = stride(from: stream, to: results.count, by: Self.streamsPerTarget).map { results[$0] }
+                        group.addTask { await self.replicate(some, of: page, offers, to: target) }
                     }
                 }
             }
@@ -157,35 +157,35 @@ package actor Replicator {
         return (layers.first { $0.blob == nil } ?? layers.last)?.id ?? record.key.digest
     }
 
-    private func give(
-        _ some: [Int], of page: [CacheRecord], _ offers: [Peerbuild_Peer_V1_CopyOffer], to taker: PeerID
+    private func replicate(
+        _ some: [Int], of page: [CacheRecord], _ offers: [Peerbuild_Peer_V1_CopyOffer], to target: PeerID
     ) async {
         do {
-            try await CopyCall(dialer: dialer, taker: taker).give(some.map { offers[$0] }) { position, answer in
-                await self.heard(answer, of: taker, on: page[some[position]], at: some[position])
+            try await ReplicationClient(dialer: dialer, target: target).replicate(some.map { offers[$0] }) { position, response in
+                await self.handle(response, of: target, on: page[some[position]], at: some[position])
             }
         } catch {
-            plan.giveUp(on: taker)
-            if !Task.isCancelled { tally.obstacle = "node \(dialer.name(of: taker)) takes no copies: \(error)" }
+            plan.markFailed(on: target)
+            if !Task.isCancelled { status.lastError = "node \(dialer.name(of: target)) takes no copies: \(error)" }
         }
     }
 
-    private func heard(_ answer: Peerbuild_Peer_V1_CopyAnswer, of taker: PeerID, on record: CacheRecord, at index: Int)
+    private func handle(_ response: Peerbuild_Peer_V1_CopyAnswer, of target: PeerID, on record: CacheRecord, at index: Int)
     {
-        guard answer.refusal.isEmpty else {
-            tally.obstacle = "node \(dialer.name(of: taker)) refused a copy: \(answer.refusal)"
+        guard response.refusal.isEmpty else {
+            status.lastError = "node \(dialer.name(of: target)) refused a copy: \(response.refusal)"
             return
         }
-        tally.bytes += min(max(0, answer.bytes), record.bytes)
-        plan.kept(index, by: taker)
-        note(plan.keepers[index], keep: record)
+        status.bytes += min(max(0, response.bytes), record.bytes)
+        plan.markStored(index, by: target)
+        update(plan.keepers[index], of: record)
     }
 
-    private func note(_ keepers: [PeerID], keep record: CacheRecord) {
-        let before = given.updateValue((keepers, record.lastUsed), forKey: record.key)?.keepers.count ?? 0
+    private func update(_ keepers: [PeerID], of record: CacheRecord) {
+        let before = replicated.updateValue((keepers, record.lastUsed), forKey: record.key)?.keepers.count ?? 0
         let gain = (keepers.count >= copies ? 1 : 0) - (before >= copies ? 1 : 0)
-        tally.kept += gain
-        tally.left -= gain
+        status.complete += gain
+        status.remaining -= gain
     }
 }
 

@@ -189,7 +189,7 @@ final class Build: BuildHandle {
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
                 let (_, moved) = try await CoordinatorDiskFull.explaining("its result", at: node.snapshots.root) {
-                    try await TransferTally.counting {
+                    try await TransferStats.counting {
                         try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }
                 }
@@ -236,7 +236,7 @@ final class Build: BuildHandle {
     ) async throws -> Value {
         let held = LayerPins(node.snapshots)
         defer { held.release() }
-        return try await DamagedData.retrying { _ in
+        return try await CorruptDataError.retrying { _ in
             let chain = try await localTree(of: reference, in: held)
             return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
         }
@@ -417,7 +417,7 @@ final class Build: BuildHandle {
     /// Throws `DamagedData` if a tree is no longer the result of its reference, as after a revocation.
     func checkCurrent(_ trees: [Tree]) async throws {
         for known in trees {
-            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw DamagedData() }
+            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
         }
     }
 

@@ -192,7 +192,7 @@ package final class ContextCopies: Sendable {
         let held = LayerPins(snapshots)
         defer { held.release() }
         let tree = Assignment.Input(chain: LayerChain([layer]), holders: [coordinator])
-        _ = try await fetcher.forCopies.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
+        _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
     }
 
     private func keep(_ layer: LayerDescriptor, of directory: Digest) {

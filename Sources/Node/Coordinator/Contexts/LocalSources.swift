@@ -134,7 +134,7 @@ package actor LocalSources {
                 let doubted = layer.id
                 layer = try await sync(request, into: name, session: session, progress: progress)
                 if layer.id != doubted {
-                    integrity?.note(.context, "\(context.path)\(first.displayPath) differed from the client's file")
+                    integrity?.recordCorruption(.context, "\(context.path)\(first.displayPath) differed from the client's file")
                 }
             }
         }

@@ -38,7 +38,7 @@ struct Export: Sendable {
             // The exporter before this one may have found damage, and had the result built again.
             if index > 0 { trees = try await build.trees(of: result) }
             // What fetches the trees counts itself.
-            let (keys, moved) = try await TransferTally.counting { [trees] in
+            let (keys, moved) = try await TransferStats.counting { [trees] in
                 try await export(exporter, index: index, trees, result)
             }
             build.progress.addExport(moved)
@@ -76,7 +76,7 @@ struct Export: Sendable {
             let progress: OperationContext.Progress = { [progress = build.progress] status in
                 progress.status(of: vertex, status)
             }
-            return try await DamagedData.retrying { isRetry in
+            return try await CorruptDataError.retrying { isRetry in
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
                 trees = try await StatementReader(build: build, node: node).add(result, to: trees)

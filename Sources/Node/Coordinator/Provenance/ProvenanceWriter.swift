@@ -24,7 +24,7 @@ struct ProvenanceWriter: Sendable {
     /// Longest provenance of one platform.
     var bytesMax = 32 << 20
     /// Whether the client hears that a provenance is shorter than it has asked for.
-    var isAskedFor = true
+    var isConfigured = true
 
     /// Gives the predicate of each platform's result as JSON, by platform id; it needs nothing of the solver any more.
     typealias Writing = @Sendable () throws -> [String: [UInt8]]
@@ -66,7 +66,7 @@ struct ProvenanceWriter: Sendable {
     /// The provenance that the record of a build keeps, whatever the client asked for.
     func recorded(of result: BuildResult) async throws -> Writing {
         var (writer, options) = (self, ProvenanceOptions())
-        writer.isAskedFor = false
+        writer.isConfigured = false
         options.builderID = (try? ProvenanceOptions.of(build.request.attributes))?.builderID ?? ""
         return try await writer.writing(of: result, as: options)
     }
@@ -115,7 +115,7 @@ struct ProvenanceWriter: Sendable {
             }
             options.detail = .min
             let text = "the provenance has neither steps, source files nor build arguments, as with mode=min: "
-            if isAskedFor { build.progress.warn("writing the provenance", text + excess) }
+            if isConfigured { build.progress.warn("writing the provenance", text + excess) }
         }
         let short = try write(options)
         guard short.count <= bytesMax else {
@@ -186,7 +186,7 @@ struct ProvenanceWriter: Sendable {
     ) async -> [Digest: [[BuildRun.Layer]?]] {
         guard outcomes.count <= Self.stepsMax else { return [:] }
         var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
-        let missing = isAskedFor ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
+        let missing = isConfigured ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
         await withTaskGroup(of: (Digest, VertexResult?).self) { group in
             for (index, (vertex, key)) in missing.enumerated() {
                 if index >= Self.concurrentLookupsMax, let (done, result) = await group.next() {

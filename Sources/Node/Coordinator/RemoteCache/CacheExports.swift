@@ -69,7 +69,7 @@ struct CacheExports: Sendable {
 
     private func run(_ destination: CacheDestination, _ result: BuildResult) async throws -> [String: String] {
         try await build.progress.around(destination.title) { vertex in
-            try await DamagedData.retrying { isRetry in
+            try await CorruptDataError.retrying { isRetry in
                 let held = LayerPins(node.snapshots)
                 defer { held.release() }
                 var trees = try await build.trees(of: result)

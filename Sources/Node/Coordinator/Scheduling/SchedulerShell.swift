@@ -145,7 +145,7 @@ actor SchedulerShell {
         if fitness.lack != nil { return .unable }
         if cluster.isDraining { return .draining }
         // That its loop was late says less of this node than its own slots do.
-        let isDiskLow = FileSystem.freeBytes(at: snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
+        let isDiskLow = FileSystem.freeBytes(at: snapshots.root).map { $0 < DiskWatermark.lowBytes } ?? false
         return isDiskLow ? .strained : .well
     }
 

@@ -17,9 +17,9 @@ package struct ContentDigests: Sendable {
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         if tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
             // After a damaged manifest was quarantined, the tree is like one that is elsewhere.
-            do { return try await integrity.checking { try digest(tree.chain, selections) } } catch is DamagedData {}
+            do { return try await integrity.checking { try digest(tree.chain, selections) } } catch is CorruptDataError {}
         }
-        var last: any Error = LayersUnavailable(layer: tree.chain.id, asked: 0)
+        var last: any Error = LayersUnavailable(layer: tree.chain.id, holdersTried: 0)
         for holder in tree.holders where dialer.isLive(holder) && holder != dialer.selfID {
             do {
                 return try await PeerCalls(dialer: dialer).content(tree.chain, selections, at: holder)
@@ -28,7 +28,7 @@ package struct ContentDigests: Sendable {
                 throw failure
             } catch {
                 try Task.checkCancellation()
-                last = LayersUnavailable(layer: tree.chain.id, asked: 1)
+                last = LayersUnavailable(layer: tree.chain.id, holdersTried: 1)
             }
         }
         throw last

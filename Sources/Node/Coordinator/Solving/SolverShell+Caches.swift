@@ -21,7 +21,7 @@ extension SolverShell {
     private func surroundings(of id: VertexID) -> [Solver.View] { Solver.View.surroundings(of: id, in: solver) }
 
     /// The record of a key, wherever it is, even if its holder's digest has not arrived yet.
-    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, asksAll: true) }
+    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, queriesAll: true) }
 
     /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
     private func filter(for id: VertexID) -> RecordIndex.Filter {
@@ -38,8 +38,8 @@ extension SolverShell {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         // A peer may have just imported this result without those above it. Until its digest arrives, they would run.
-        let asksAll = hasMoved(id) || Solver.View.mightSpareSteps(id, in: solver)
-        if let record = await records.find(key, asksAll: asksAll, accepts: filter(for: id)) {
+        let queriesAll = hasMoved(id) || Solver.View.mightSpareSteps(id, in: solver)
+        if let record = await records.find(key, queriesAll: queriesAll, accepts: filter(for: id)) {
             return handle(.lookedUp(id, key: key, record: record))
         }
         // A build that names no cache does not wait until those of another build are read.

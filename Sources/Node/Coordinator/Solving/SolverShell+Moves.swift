@@ -23,7 +23,7 @@ extension SolverShell {
         else { return nil }
         work.keyInBuild = key
         guard client.traits.hasMoved else { return nil }
-        return await records.find(key, asksAll: true) { [inputs = work.assignment.lineage] in
+        return await records.find(key, queriesAll: true) { [inputs = work.assignment.lineage] in
             $0.result.lineage.agrees(with: inputs)
         }
     }

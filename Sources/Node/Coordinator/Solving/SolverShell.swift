@@ -79,7 +79,7 @@ package actor SolverShell {
     /// While there are builds, what they still come for stays with the peers that have it: a result may wait for another
     /// branch longer than a lease lasts.
     private func keepResults() async {
-        while !clients.isEmpty, (try? await Task.sleep(for: leases.period)) != nil {
+        while !clients.isEmpty, (try? await Task.sleep(for: leases.interval)) != nil {
             await renewLeases()
         }
         isKeepingResults = false

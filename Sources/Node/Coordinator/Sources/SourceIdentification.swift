@@ -97,7 +97,7 @@ struct SourceIdentification: Sendable {
         }
         // The last word has the sum: who reads slowly may not get those before it.
         progress(ProgressStatus(label, action: "transferring", current: received.withLock { $0 }, isDone: true))
-        records.noteUse(of: chain, .localSource, "local source for \(name)")
+        records.recordUse(of: chain, .localSource, "local source for \(name)")
         return try contentIdentity(of: chain, kind: "local")
     }
 
@@ -109,16 +109,16 @@ struct SourceIdentification: Sendable {
         for reader: SourceReader, _ progress: @escaping OperationContext.Progress,
         _ make: () async throws -> LayerChain
     ) async throws -> LayerChain {
-        await disk.makeRoom()
+        await disk.reclaimSpace()
         for _ in 0..<Self.findingsMax {
-            let chain = try await disk.makingRoom(progress, for: make)
+            let chain = try await disk.retryingOnDiskFull(progress, for: make)
             guard reader.held.hold(chain.layers.map(\.id)) else { continue }
             do {
                 _ = try await contents.integrity.checking {
                     try chain.layers.map { try contents.snapshots.manifest(of: $0.id) }
                 }
                 return chain
-            } catch is DamagedData { continue }
+            } catch is CorruptDataError { continue }
         }
         throw VertexFailure(
             "what was read of the source was removed from this node \(Self.findingsMax) times; try again")
@@ -183,7 +183,7 @@ struct SourceIdentification: Sendable {
             context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
             sessions: reader.sessions)
         let chain = try await kept(for: reader, progress) { try await downloads.tree(of: file) }
-        records.noteUse(of: chain, .regular, "http url \(source.identifier)")
+        records.recordUse(of: chain, .regular, "http url \(source.identifier)")
         // The time is no content: a copy of the same bytes hits in spite of it, what takes the whole tree does not.
         return try contentIdentity(of: chain, kind: "http", time: file.modified)
     }

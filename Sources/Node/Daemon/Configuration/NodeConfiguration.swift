@@ -329,7 +329,7 @@ package struct NodeConfiguration: Sendable {
             \.disk.copiesMin, .integer(1...8), .flag("min-copies"), key: "cluster.min-copies",
             help: "Number of nodes that store the result of each expensive step"),
         Setting(
-            \.disk.copiedCostMin, SettingType.duration(max: day).map { $0 / .seconds(1) } back: { .seconds($0) },
+            \.disk.replicatedCostMin, SettingType.duration(max: day).map { $0 / .seconds(1) } back: { .seconds($0) },
             .flag("min-copies-cost"), key: "cluster.min-copies-cost",
             help: "Run time from which a step counts as expensive for --min-copies"),
     ]
@@ -465,7 +465,7 @@ package struct NodeConfiguration: Sendable {
         package var wallClock: @Sendable () -> Duration = { MembershipShell.systemWallClock }
         package var randomSeed: UInt64 = 0
         /// The interval between renewals of the leases that the node holds at peers. A lease lasts 30 s.
-        package var leaseRenewalInterval = LeaseRenewal.periodDefault
+        package var leaseRenewalInterval = LeaseRenewal.defaultInterval
         /// The time within which a build marks a result as needed after finding it. GC waits this long before it evicts.
         package var evictionDelay = Duration.milliseconds(500)
 

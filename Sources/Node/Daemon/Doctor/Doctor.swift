@@ -90,7 +90,7 @@ final class Doctor: Sendable {
     private func diagnoseDisk() -> Finding? {
         guard let disk = FileSystem.space(at: settings.root) else { return nil }
         let message = "\(disk.free / 1_000_000) MB are free"
-        guard disk.free < DiskMark.lowBytes else { return Finding(.ok, .disk, message) }
+        guard disk.free < DiskWatermark.lowBytes else { return Finding(.ok, .disk, message) }
         return Finding(
             .warning, .disk, message + ", so steps go to other nodes",
             remedy: "free space, run `peerbuild prune`, or move --root to a larger disk")

@@ -13,28 +13,28 @@ final class NodeDrain: Sendable {
     typealias Listener = @Sendable (DrainProgress) async throws -> Void
 
     /// Between two looks at the node's work; the end of a pass is seen at once.
-    private static let lookPeriod = Duration.milliseconds(100)
+    private static let pollInterval = Duration.milliseconds(100)
     /// Between two pieces of news, so that a listener can tell a slow drain from a lost one.
-    private static let newsPeriod = Duration.seconds(1)
+    private static let progressInterval = Duration.seconds(1)
 
     let door = AdmissionGate()
-    let work = WorkForPeers()
+    let work = PeerCallCounter()
     private let name: String
     /// For drains that name no limit.
-    private let limit: Duration
+    private let timeout: Duration
     private let stores: NodeStores
     private let peers: PeerParts
     private let executing: ExecutionParts
     private let builds: BuildController
     private let isStopping = Atomic(false)
-    private let words = Mutex<String?>(nil)
+    private let lastMessage = Mutex<String?>(nil)
 
     /// How far the last drain has come, for the live page.
-    var lastWords: String? { words.withLock(\.self) }
+    var lastProgress: String? { lastMessage.withLock(\.self) }
 
     init(_ settings: NodeConfiguration, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
     {
-        (name, limit) = (settings.name, settings.cluster.drainTimeout)
+        (name, timeout) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
         self.peers = peers
         self.executing = executing
@@ -53,43 +53,43 @@ final class NodeDrain: Sendable {
     /// Nothing takes back a drain that is `beforeStop`.
     ///
     /// - Throws: `DrainError.uncordoned`, `CancellationError`, and the errors of `tell`.
-    func run(within limit: Duration?, beforeStop: Bool = false, tell: Listener) async throws {
+    func run(within timeout: Duration?, beforeStop: Bool = false, onProgress: Listener) async throws {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
         door.refusal =
             isStopping.load(ordering: .acquiring)
             ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
             : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
         await peers.cluster.setDraining(true)
-        let giver = Replicator(
+        let replicator = Replicator(
             copies: 1, costMin: 0, stores: stores, records: executing.records, digests: peers.digests,
             dialer: peers.cluster)
-        let limit = limit ?? self.limit
-        words.withLock { $0 = nil }
-        let mounts = MountGiver(executing.mounts)
-        let (sight, isLate) = try await follow(limit, giver, mounts, tell)
-        try await tell(noted(await DrainFormatter(node: name, sight, giver, mounts).last(after: isLate ? limit : nil)))
+        let timeout = timeout ?? self.timeout
+        lastMessage.withLock { $0 = nil }
+        let mounts = MountReplicator(executing.mounts)
+        let (sight, isLate) = try await drive(timeout, replicator, mounts, onProgress)
+        try await onProgress(remembering(await DrainFormatter(node: name, sight, replicator, mounts).last(after: isLate ? timeout : nil)))
     }
 
-    private func noted(_ news: DrainProgress) -> DrainProgress {
-        words.withLock { $0 = news.text }
-        return news
+    private func remembering(_ progress: DrainProgress) -> DrainProgress {
+        lastMessage.withLock { $0 = progress.text }
+        return progress
     }
 
-    private enum Wakening { case look, passEnded }
+    private enum Wakeup { case poll, passEnded }
 
     /// Returns the last sight, and whether the limit has ended the drain.
-    private func follow(
-        _ limit: Duration, _ giver: Replicator, _ mounts: MountGiver, _ tell: Listener
+    private func drive(
+        _ timeout: Duration, _ replicator: Replicator, _ mounts: MountReplicator, _ onProgress: Listener
     ) async throws -> (DrainState.Sight, isLate: Bool) {
-        try await withThrowingTaskGroup(of: Wakening.self) { group in
+        try await withThrowingTaskGroup(of: Wakeup.self) { group in
             defer { group.cancelAll() }
             let began = ContinuousClock.now
-            var course = DrainState(limit: limit)
-            var (isCopying, told, wakening) = (false, began, Wakening.look)
+            var state = DrainState(limit: timeout)
+            var (isCopying, reportedAt, wakeup) = (false, began, Wakeup.poll)
             while true {
                 guard door.refusal != nil else { throw DrainError.uncordoned(name) }
                 let sight = sight(isCopying: isCopying)
-                for order in course.orders(for: sight, after: .now - began) {
+                for order in state.orders(for: sight, after: .now - began) {
                     switch order {
                     case .end(let isLate): return (sight, isLate)
                     case .moveSteps: executing.executor.evictions.evict()
@@ -97,25 +97,25 @@ final class NodeDrain: Sendable {
                     case .copy:
                         isCopying = true
                         group.addTask {
-                            await giver.pass()
+                            await replicator.pass()
                             await mounts.pass()
                             return .passEnded
                         }
                     }
                 }
-                if .now - told >= Self.newsPeriod {
-                    told = .now
-                    try await tell(noted(await DrainFormatter(node: name, sight, giver, mounts).underWay))
+                if .now - reportedAt >= Self.progressInterval {
+                    reportedAt = .now
+                    try await onProgress(remembering(await DrainFormatter(node: name, sight, replicator, mounts).underWay))
                 }
-                if wakening == .look {
+                if wakeup == .poll {
                     group.addTask {
-                        try await Task.sleep(for: Self.lookPeriod)
-                        return .look
+                        try await Task.sleep(for: Self.pollInterval)
+                        return .poll
                     }
                 }
-                wakening = try await group.next() ?? .look
+                wakeup = try await group.next() ?? .poll
                 try Task.checkCancellation()
-                if wakening == .passEnded { isCopying = false }
+                if wakeup == .passEnded { isCopying = false }
             }
         }
     }
@@ -159,40 +159,40 @@ enum DrainError: Error, CustomStringConvertible {
 struct DrainFormatter {
     private let node: String
     /// The things that a stop would cost now.
-    private let remains: [String]
-    private let tally: Replicator.Tally
+    private let remaining: [String]
+    private let status: Replicator.Status
     /// Why something has no copy.
-    private let obstacle: String?
+    private let lastError: String?
 
-    init(node: String, _ sight: DrainState.Sight, _ results: Replicator, _ mounts: MountGiver) async {
+    init(node: String, _ sight: DrainState.Sight, _ results: Replicator, _ mounts: MountReplicator) async {
         self.node = node
-        let (tally, mountsLeft, mountObstacle) = await (results.tally, mounts.left, mounts.obstacle)
-        self.tally = tally
-        obstacle = tally.left > 0 ? tally.obstacle : mountsLeft > 0 ? mountObstacle : nil
-        remains = [
+        let (status, mountsLeft, mountError) = await (results.status, mounts.remaining, mounts.lastError)
+        self.status = status
+        lastError = status.left > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
+        remaining = [
             (sight.builds, "build", ""), (sight.steps, "step", ""),
-            (tally.left, "result", " without a copy on a node in service"),
+            (status.left, "result", " without a copy on a node in service"),
             (mountsLeft, "cache mount", " without a copy on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
 
-    private static func count(_ count: Int, _ thing: String) -> String { "\(count) \(thing)\(count == 1 ? "" : "s")" }
+    private static func count(_ count: Int, _ noun: String) -> String { "\(count) \(noun)\(count == 1 ? "" : "s")" }
 
     var underWay: DrainProgress {
-        let state = remains.isEmpty ? "looks for results to hand over" : "has " + remains.joined(separator: ", ")
+        let state = remaining.isEmpty ? "looks for results to hand over" : "has " + remaining.joined(separator: ", ")
         return DrainProgress(.underWay, "node \(node) is draining: it \(state)")
     }
 
     /// `limit` is the time after which the drain was cut off, if it was.
-    func last(after limit: Duration?) -> DrainProgress {
-        guard limit != nil || !remains.isEmpty else {
-            let moved = tally.bytes < 10_000_000 ? "\(tally.bytes / 1_000) kB" : "\(tally.bytes / 1_000_000) MB"
-            let results = "other nodes have its \(Self.count(tally.kept, "result")), for which \(moved) moved"
-            return DrainProgress(.complete, "node \(node) is drained: \(tally.kept == 0 ? "it has no results" : results)")
+    func last(after timeout: Duration?) -> DrainProgress {
+        guard timeout != nil || !remaining.isEmpty else {
+            let moved = status.bytes < 10_000_000 ? "\(status.bytes / 1_000) kB" : "\(status.bytes / 1_000_000) MB"
+            let results = "other nodes have its \(Self.count(status.kept, "result")), for which \(moved) moved"
+            return DrainProgress(.complete, "node \(node) is drained: \(status.kept == 0 ? "it has no results" : results)")
         }
-        var text = "node \(node) is not drained" + (limit.map { " after \($0.components.seconds) s" } ?? "")
-        text += remains.isEmpty ? ": it may have only copies of results" : ": it has " + remains.joined(separator: ", ")
-        if let obstacle { text += " (\(obstacle))" }
+        var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
+        text += remaining.isEmpty ? ": it may have only copies of results" : ": it has " + remaining.joined(separator: ", ")
+        if let lastError { text += " (\(lastError))" }
         return DrainProgress(.incomplete, text)
     }
 }
@@ -203,29 +203,29 @@ extension Node {
     package var door: AdmissionGate { server.drains.own.door }
 
     package func setDraining(node name: String, _ draining: Bool) async throws {
-        try await server.drains.ask(name, .cordon(draining)) { _ in }
+        try await server.drains.request(name, .cordon(draining)) { _ in }
     }
 
     package func drain(
-        node name: String?, within limit: Duration?, tell: @escaping @Sendable (DrainProgress) async throws -> Void
+        node name: String?, within timeout: Duration?, tell onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {
-        try await server.drains.ask(name, .drain(within: limit), tell: tell)
+        try await server.drains.request(name, .drain(within: timeout), onProgress: onProgress)
     }
 
     /// Drains the node for good, within its own limit, and logs how that goes; ends at once when the task is cancelled.
     package func drainBeforeStop() async {
         guard settings.cluster.drainTimeout > .zero else { return }
         let last = Mutex("")
-        try? await server.drains.own.run(within: nil, beforeStop: true) { [logger] news in
-            guard last.withLock({ exchange(&$0, with: news.text) }) != news.text else { return }
-            let hint = news.state == .underWay ? "; a second signal stops it at once" : ""
-            logger.notice("\(news.text)\(hint)")
+        try? await server.drains.own.run(within: nil, beforeStop: true) { [logger] progress in
+            guard last.withLock({ exchange(&$0, with: progress.text) }) != progress.text else { return }
+            let hint = progress.state == .underWay ? "; a second signal stops it at once" : ""
+            logger.notice("\(progress.text)\(hint)")
         }
     }
 }
 
 /// The steps and pushes that other nodes have this node do: a drain waits for them.
-final class WorkForPeers: Sendable {
+final class PeerCallCounter: Sendable {
     private let calls = Mutex(0)
 
     var count: Int { calls.withLock { $0 } }

@@ -21,26 +21,26 @@ package final class ClusterMounts: CacheMountKeeper {
     /// After a directory has turned out to be too large for a snapshot, so much time passes before it is read again.
     static let retryDelay = Duration.seconds(300)
     /// Files whose digests stay in memory, of all mounts together; beyond it the other mounts are read anew.
-    static let digestsMax = 2 * MountCopies.entriesMax
+    static let digestsMax = 2 * MountSnapshotter.entriesMax
     /// Generations that are remembered; beyond it those of mounts without a directory here are dropped.
     static let generationsMax = 4_096
 
-    private struct State {
-        var mounts: [CacheMountDirectory: KeptMount] = [:]
+    private struct Table {
+        var mounts: [CacheMountDirectory: TrackedMount] = [:]
         /// By key, for mounts that were reset.
         var generations: [String: MountGeneration] = [:]
     }
 
     let settings: MountSettings
     let dialer: any PeerDialer
-    let peers: MountPeers
-    let copies: MountCopies
-    let spares: MountSpares
-    let layers: VersionLayers
+    let peers: MountClient
+    let snapshotter: MountSnapshotter
+    let warmReplicas: WarmReplicas
+    let layers: MountSnapshotLayers
     let jobs: TaskRegistry
     let logger: Logger
     private let claims: Claims
-    private let state: Mutex<State>
+    private let table: Mutex<Table>
 
     init(
         _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
@@ -51,38 +51,38 @@ package final class ClusterMounts: CacheMountKeeper {
         self.jobs = jobs
         self.logger = logger
         dialer = claims.dialer
-        peers = MountPeers(dialer: dialer)
-        let layers = VersionLayers(fetcher.snapshots)
+        peers = MountClient(dialer: dialer)
+        let layers = MountSnapshotLayers(fetcher.snapshots)
         self.layers = layers
-        copies = MountCopies(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
-        spares = MountSpares(shelf: shelf) { slots.current.running == 0 }
-        var found = State()
+        snapshotter = MountSnapshotter(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
+        warmReplicas = WarmReplicas(shelf: shelf) { slots.current.running == 0 }
+        var found = Table()
         for directory in shelf.directories {
-            let mount = KeptMount(found: directory, layers: layers)
-            if !settings.isShared(mount.facts.id) { mount.change { $0.dropSnapshot() } }
+            let mount = TrackedMount(found: directory, layers: layers)
+            if !settings.isShared(mount.state.id) { mount.change { $0.dropSnapshot() } }
             found.mounts[directory] = mount
-            found.generations[directory.key] = mount.facts.generation.latest(
+            found.generations[directory.key] = mount.state.generation.latest(
                 found.generations[directory.key] ?? MountGeneration())
         }
-        state = Mutex(found)
+        table = Mutex(found)
     }
 
     /// The layer of each directory's snapshot, by the directory's name: it counts and goes with the directory.
-    package var versions: [String: Digest] {
-        all.reduce(into: [:]) { $0[$1.directory.name] = $1.facts.snapshot?.layer.id }
+    package var snapshotLayers: [String: Digest] {
+        all.reduce(into: [:]) { $0[$1.directory.name] = $1.state.snapshot?.layer.id }
     }
 
-    var all: [KeptMount] { state.withLock { Array($0.mounts.values) } }
+    var all: [TrackedMount] { table.withLock { Array($0.mounts.values) } }
 
     /// The replica of a directory that the caller has leased.
-    func mount(of directory: CacheMountDirectory, id: String) -> KeptMount {
-        let mount = state.withLock { state in
-            let generation = state.generations[directory.key] ?? MountGeneration()
-            let mount = state.mounts[directory] ?? KeptMount(directory, generation: generation, layers: layers)
-            state.mounts[directory] = mount
+    func mount(of directory: CacheMountDirectory, id: String) -> TrackedMount {
+        let mount = table.withLock { table in
+            let generation = table.generations[directory.key] ?? MountGeneration()
+            let mount = table.mounts[directory] ?? TrackedMount(directory, generation: generation, layers: layers)
+            table.mounts[directory] = mount
             return mount
         }
-        if mount.facts.id != id { mount.change { $0.id = id } }
+        if mount.state.id != id { mount.change { $0.id = id } }
         return mount
     }
 
@@ -96,52 +96,52 @@ package final class ClusterMounts: CacheMountKeeper {
     /// `build` resets the mount, unless it has done so before. A mount of `--local-cache-mount` ignores other nodes.
     @discardableResult
     func adopt(_ other: MountGeneration, of key: String, resetBy build: String? = nil) -> MountGeneration {
-        state.withLock { state in
-            let isLocal = state.mounts.contains { $0.key.key == key && !settings.isShared($0.value.facts.id) }
-            var generation = (state.generations[key] ?? MountGeneration()).latest(isLocal ? MountGeneration() : other)
+        table.withLock { table in
+            let isLocal = table.mounts.contains { $0.key.key == key && !settings.isShared($0.value.state.id) }
+            var generation = (table.generations[key] ?? MountGeneration()).latest(isLocal ? MountGeneration() : other)
             if let build {
                 let hash = Digest.of(Array(build.utf8)).bytes.prefix(8).reduce(UInt64(0)) { $0 << 8 | UInt64($1) }
                 generation = generation.reset(by: hash, unixMilliseconds: UnixTime.milliseconds)
             }
             guard generation != MountGeneration() else { return generation }
-            if state.generations.count >= Self.generationsMax {
-                let keys = Set(state.mounts.keys.map(\.key))
-                state.generations = state.generations.filter { keys.contains($0.key) }
+            if table.generations.count >= Self.generationsMax {
+                let keys = Set(table.mounts.keys.map(\.key))
+                table.generations = table.generations.filter { keys.contains($0.key) }
             }
-            state.generations[key] = generation
+            table.generations[key] = generation
             return generation
         }
     }
 
-    func generation(of key: String) -> MountGeneration { state.withLock { $0.generations[key] ?? MountGeneration() } }
+    func generation(of key: String) -> MountGeneration { table.withLock { $0.generations[key] ?? MountGeneration() } }
 
     /// The name of the reset that has to precede a lease, if this node has directories of an earlier generation.
-    func dueReset(of key: String) -> String? {
+    func pendingReset(of key: String) -> String? {
         let id = generation(of: key).id
-        return all.contains { $0.directory.key == key && $0.facts.generation.id != id } ? "\(id)" : nil
+        return all.contains { $0.directory.key == key && $0.state.generation.id != id } ? "\(id)" : nil
     }
 
     /// The replicas of the mount's current generation that this node gives to others.
-    func replicas(of key: String) -> [KeptMount] {
+    func replicas(of key: String) -> [TrackedMount] {
         let id = generation(of: key).id
-        return all.filter { $0.directory.key == key && $0.facts.generation.id == id && settings.isShared($0.facts.id) }
+        return all.filter { $0.directory.key == key && $0.state.generation.id == id && settings.isShared($0.state.id) }
     }
 
     func status(of key: String) -> MountStatus {
-        let facts = replicas(of: key).map(\.facts)
-        let isLocal = all.contains { $0.directory.key == key && !settings.isShared($0.facts.id) }
+        let state = replicas(of: key).map(\.state)
+        let isLocal = all.contains { $0.directory.key == key && !settings.isShared($0.state.id) }
         return MountStatus(
             generation: isLocal ? MountGeneration() : generation(of: key),
-            vector: facts.reduce(VersionVector()) { $0.merging($1.vector) },
-            failure: facts.filter(\.hasUnsavedWrites).compactMap(\.failure?.cause).first)
+            vector: state.reduce(VersionVector()) { $0.merging($1.vector) },
+            failure: state.filter(\.hasUnsavedWrites).compactMap(\.failure?.cause).first)
     }
 
     /// The newest snapshot of this node with writes that `vector` lacks.
     func snapshot(
         of key: String, generation: UInt64, beyond vector: VersionVector, pinnedIn held: LayerPins
-    ) -> KeptMount.Snapshot? {
-        replicas(of: key).filter { $0.facts.generation.id == generation && !vector.covers($0.facts.vector) }
-            .max { $0.facts.vector.latest < $1.facts.vector.latest }?.snapshot(pinnedIn: held)
+    ) -> TrackedMount.Snapshot? {
+        replicas(of: key).filter { $0.state.generation.id == generation && !vector.covers($0.state.vector) }
+            .max { $0.state.vector.latest < $1.state.vector.latest }?.snapshot(pinnedIn: held)
     }
 
     // MARK: Steps
@@ -163,24 +163,24 @@ package final class ClusterMounts: CacheMountKeeper {
     package func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan {
         let members = isExchanged(use.id) ? dialer.livePeers.map(\.id) : []
         let notice = "waiting for other nodes to save the cache mount \(use.id)"
-        let answers = try await WaitNotice.during(notice, context.progress) { _ in
-            let answers = await peers.find(use.key, generation(of: use.key), at: members)
-            let known = answers.reduce(generation(of: use.key)) { $0.latest($1.1?.generation ?? $0) }
+        let statuses = try await WaitNotice.during(notice, context.progress) { _ in
+            let statuses = await peers.find(use.key, generation(of: use.key), at: members)
+            let known = statuses.reduce(generation(of: use.key)) { $0.latest($1.1?.generation ?? $0) }
             let settled = adopt(known, of: use.key, resetBy: use.resetBy)
             // All nodes learn of a reset at once, so that it does not depend on this one's survival.
             if settled != known { _ = await peers.find(use.key, settled, at: members) }
-            return answers
+            return statuses
         }
         try Task.checkCancellation()
-        return CacheMountPlan(reset: dueReset(of: use.key)) { [self] directory, create in
-            let entry = MountEntry(mounts: self, mount: mount(of: directory, id: use.id), use: use, context: context)
-            try await entry.run(answers, create)
+        return CacheMountPlan(reset: pendingReset(of: use.key)) { [self] directory, create in
+            let entry = MountPreparation(mounts: self, mount: mount(of: directory, id: use.id), use: use, context: context)
+            try await entry.run(statuses, create)
         }
     }
 
     /// Counts the step's writes as finished; the snapshot is made beside the rest of the build.
     package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse) {
-        guard let mount = state.withLock({ $0.mounts[directory] }) else { return }
+        guard let mount = table.withLock({ $0.mounts[directory] }) else { return }
         mount.change {
             $0.users -= 1
             guard use.writes else { return }
@@ -190,72 +190,72 @@ package final class ClusterMounts: CacheMountKeeper {
         guard use.writes, isExchanged(use.id) else { return }
         jobs.start { [self] in
             await save(mount)
-            spares.offer(mount, of: self)
+            warmReplicas.offer(mount, of: self)
         }
     }
 
     /// Lets go of the directory's snapshot, and of one that is being made.
     package func forget(_ directory: CacheMountDirectory) {
-        guard let mount = state.withLock({ $0.mounts.removeValue(forKey: directory) }) else { return }
-        mount.change { $0.isGone = true }
-        jobs.start { await self.tidyAside() }
+        guard let mount = table.withLock({ $0.mounts.removeValue(forKey: directory) }) else { return }
+        mount.change { $0.isRemoved = true }
+        jobs.start { await self.cleanUpInBackground() }
     }
 
     /// Removes layers that were snapshots.
-    package func tidy() { layers.tidy() }
+    package func tidy() { layers.removeUnused() }
 
-    func tidyAside() async {
-        if layers.hasLoose { try? await BlockingThread.run { self.tidy() } }
+    func cleanUpInBackground() async {
+        if layers.hasUnused { try? await BlockingThread.run { self.tidy() } }
     }
 
     // MARK: Snapshots
 
     /// Saves the writes of the steps that have left a directory so far; a failure is noted in its facts.
-    func save(_ mount: KeptMount) async {
-        let ended = mount.facts.ended
-        guard mount.facts.saved < ended else { return }
-        try? await mount.inTurn { if mount.facts.saved < ended { try await saveInTurn(mount) } }
-        await tidyAside()
+    func save(_ mount: TrackedMount) async {
+        let ended = mount.state.ended
+        guard mount.state.saved < ended else { return }
+        try? await mount.withExclusiveAccess { if mount.state.saved < ended { try await saveLocked(mount) } }
+        await cleanUpInBackground()
     }
 
     /// As `MountCopies.save`, with the handling of failures.
     @discardableResult
-    func saveInTurn(_ mount: KeptMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
-        if let failure = mount.facts.failure, failure.retry > .now { throw VertexFailure(failure.cause.reason) }
+    func saveLocked(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
+        if let failure = mount.state.failure, failure.retry > .now { throw VertexFailure(failure.cause.reason) }
         defer { boundDigests(keeping: mount) }
         do {
-            do { return try await copies.save(mount, isInitial: isInitial) } catch SnapshotError.corruptLayer {
+            do { return try await snapshotter.save(mount, isInitial: isInitial) } catch SnapshotError.corruptLayer {
                 await verifySnapshot(of: mount)
-                return try await copies.save(mount, isInitial: isInitial)
+                return try await snapshotter.save(mount, isInitial: isInitial)
             }
         } catch {
             try Task.checkCancellation()
-            guard !mount.facts.isGone else { throw error }
-            var cause = KeptMount.Failure(reason: "\(error)", isPermanent: false)
+            guard !mount.state.isRemoved else { throw error }
+            var cause = TrackedMount.Failure(reason: "\(error)", isPermanent: false)
             if case SnapshotError.unsupported = error { cause.isPermanent = true }
             mount.change { $0.failure = (cause, .now + (cause.isPermanent ? Self.retryDelay : .zero)) }
             mount.forgetDigests()
             logger.warning(
                 "a cache mount cannot be replicated; make it smaller, free space, or name it in --local-cache-mount",
-                metadata: ["id": "\(mount.facts.id)", "error": "\(error)"])
+                metadata: ["id": "\(mount.state.id)", "error": "\(error)"])
             throw error
         }
     }
 
-    func boundDigests(keeping mount: KeptMount) {
+    func boundDigests(keeping mount: TrackedMount) {
         let mounts = all
-        guard mounts.reduce(0, { $0 + $1.facts.digests.count }) > Self.digestsMax else { return }
-        for other in mounts where other !== mount || other.facts.digests.count > Self.digestsMax {
+        guard mounts.reduce(0, { $0 + $1.state.digests.count }) > Self.digestsMax else { return }
+        for other in mounts where other !== mount || other.state.digests.count > Self.digestsMax {
             other.forgetDigests()
         }
     }
 
     /// Reads a snapshot again, and drops it if it is damaged; the caller has the mount's turn.
-    func verifySnapshot(of mount: KeptMount) async {
-        guard let layer = mount.facts.snapshot?.layer.id, await copies.isDamaged(layer) else { return }
+    func verifySnapshot(of mount: TrackedMount) async {
+        guard let layer = mount.state.snapshot?.layer.id, await snapshotter.isDamaged(layer) else { return }
         logger.warning(
             "the snapshot of a cache mount is damaged, and is made again from its directory",
-            metadata: ["id": "\(mount.facts.id)", "layer": "\(layer)"])
+            metadata: ["id": "\(mount.state.id)", "layer": "\(layer)"])
         mount.change { $0.dropSnapshot() }
     }
 
@@ -263,15 +263,15 @@ package final class ClusterMounts: CacheMountKeeper {
 
     /// Serves one stream of the service `mounts`; `isDraining` tells whether this node may leave.
     package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
-        let request = try await withTimeLimit(MountPeers.idleTimeout) { try await MountPeers.receive(on: stream) }
+        let request = try await withTimeLimit(MountClient.idleTimeout) { try await MountClient.receive(on: stream) }
         guard let bytes = request ?? nil else { throw PeerCallError.ended }
         let (key, message) = try MountMessage.decode(bytes)
         var refusal = ""
         switch message {
         case .find(let generation):
             adopt(generation, of: key)
-            if replicas(of: key).contains(where: \.facts.hasUnsavedWrites) {
-                try await working(on: stream, about: key) {
+            if replicas(of: key).contains(where: \.state.hasUnsavedWrites) {
+                try await runWithKeepalive(on: stream, about: key) {
                     for mount in self.replicas(of: key) { await self.save(mount) }
                 }
             }
@@ -281,27 +281,27 @@ package final class ClusterMounts: CacheMountKeeper {
             let held = LayerPins(layers.snapshots)
             defer {
                 held.release()
-                jobs.start { await self.tidyAside() }
+                jobs.start { await self.cleanUpInBackground() }
             }
             let found = snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held)
             try await stream.send(MountMessage.snapshot(found).encoded(about: key))
-            _ = try? await withTimeLimit(MountPeers.workTimeout) { try await MountPeers.receive(on: stream) }
+            _ = try? await withTimeLimit(MountClient.workTimeout) { try await MountClient.receive(on: stream) }
             return await stream.finish()
         case .verify(let layer):
-            try await working(on: stream, about: key) {
-                for mount in self.replicas(of: key) where mount.facts.snapshot?.layer.id == layer {
-                    try? await mount.inTurn { await self.verifySnapshot(of: mount) }
+            try await runWithKeepalive(on: stream, about: key) {
+                for mount in self.replicas(of: key) where mount.state.snapshot?.layer.id == layer {
+                    try? await mount.withExclusiveAccess { await self.verifySnapshot(of: mount) }
                     await self.save(mount)
                 }
             }
         case .replicate(let id, let bytes, let isUrgent):
-            let offer = MountSpares.Offer(key: key, id: id, bytes: bytes, holder: peer)
+            let offer = WarmReplicas.Offer(key: key, id: id, bytes: bytes, holder: peer)
             if !settings.isShared(id) {
                 refusal = "--local-cache-mount names the mount"
             } else if !isUrgent {
-                spares.accept(offer, into: self)
+                warmReplicas.accept(offer, into: self)
             } else if !isDraining() {
-                do { try await working(on: stream, about: key) { try await self.spares.keep(offer, self) } } catch {
+                do { try await runWithKeepalive(on: stream, about: key) { try await self.warmReplicas.keep(offer, self) } } catch {
                     refusal = "\(error)"
                 }
             }
@@ -314,7 +314,7 @@ package final class ClusterMounts: CacheMountKeeper {
     }
 
     /// Runs `work` as a job, which outlives the request, and tells the requester meanwhile that this node is alive.
-    private func working(
+    private func runWithKeepalive(
         on stream: any PeerStream, about key: String, _ work: @escaping @Sendable () async throws -> Void
     ) async throws {
         let end = Promise<Bool>()
@@ -324,7 +324,7 @@ package final class ClusterMounts: CacheMountKeeper {
                 end.fulfil(true)
             } catch { end.fail(error) }
         }
-        while try await withTimeLimit(MountPeers.idleTimeout / 10, { try await end.value }) == nil {
+        while try await withTimeLimit(MountClient.idleTimeout / 10, { try await end.value }) == nil {
             try await stream.send(MountMessage.working.encoded(about: key))
         }
     }

@@ -1,8 +1,9 @@
 internal import CacheMap
+internal import Cluster
 internal import ClusterModel
 internal import Gossip
 internal import OCI
-internal import Cluster
+internal import Scheduler
 internal import Solver
 
 /// The lock of a `locked` cache mount in the whole cluster: a claim of its name that never has an outcome.
@@ -11,7 +12,7 @@ internal import Solver
 /// divided cluster damage nothing: their writes are merged like those to a `shared` mount.
 struct MountLock: Sendable {
     /// How often the holder looks whether another node has become the arbiter.
-    private static let lookPeriod = Duration.milliseconds(250)
+    private static let pollInterval = Duration.milliseconds(250)
 
     let claims: Claims
     let key: CacheKey
@@ -54,11 +55,11 @@ struct MountLock: Sendable {
                 for arbiter in RendezvousHash.ranked(members, for: key.digest).prefix(2)
                 where known.insert(arbiter).inserted {
                     group.addTask {
-                        let answer = try? await claims.acquire(key, nil, from: arbiter) { _ in }
-                        if case .granted(let claim) = answer { await keep(claim) }
+                        let response = try? await claims.acquire(key, nil, from: arbiter) { _ in }
+                        if case .granted(let claim) = response { await keep(claim) }
                     }
                 }
-            } while (try? await Task.sleep(for: Self.lookPeriod)) != nil
+            } while (try? await Task.sleep(for: Self.pollInterval)) != nil
         }
     }
 }

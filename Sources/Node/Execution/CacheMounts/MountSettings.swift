@@ -5,7 +5,7 @@ package struct MountSettings: Sendable, Hashable {
     /// Bytes of the largest snapshot: a step waits for that of the step before it, here for a minute or two.
     package var bytesMax: Int64 = 16 << 30
     /// A mount is replicated to idle nodes when no step has left it for so long: once for a build, not for each step.
-    package var spareDelay = Duration.seconds(5)
+    package var warmReplicaDelay = Duration.seconds(5)
 
     /// Shares all mounts.
     package init() {}

@@ -38,7 +38,7 @@ package final class SharedSession: StepSession {
             guard let agent else {
                 throw VertexFailure("no client that waits for this step has the SSH agent \(id) any more")
             }
-            return WatchedAgent(agent) { [weak self] in self?.agentLost.withLock { $0 = true } }
+            return MonitoredAgent(agent) { [weak self] in self?.agentLost.withLock { $0 = true } }
         } catch {
             agentLost.withLock { $0 = true }
             throw error
@@ -68,7 +68,7 @@ package final class SharedSession: StepSession {
 }
 
 /// A connection to a client's SSH agent that tells when the client goes before the step has done with it.
-final class WatchedAgent: ByteDuplex {
+final class MonitoredAgent: ByteDuplex {
     private let agent: any ByteDuplex
     private let isClosed = Mutex(false)
     private let lost: @Sendable () -> Void

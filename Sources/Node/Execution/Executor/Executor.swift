@@ -172,14 +172,14 @@ package struct Executor: Sendable {
     ) async throws -> StepRequest.Outcome {
         guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
         let admitted = clock.now
-        let tally = TransferTally()
+        let tally = TransferStats()
         // What it reads and makes: until its outcome is there, also while room is made for another attempt.
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
-        return try await TransferTally.$current.withValue(tally) {
+        return try await TransferStats.$current.withValue(tally) {
             do {
-                return try await DamagedData.retrying { _ in
-                    try await disk.makingRoom(observer.progress) {
+                return try await CorruptDataError.retrying { _ in
+                    try await disk.retryingOnDiskFull(observer.progress) {
                         do { return try await run(execution, in: held, observer, tally) } catch let move as WaitingSteps.GivenBack {
                             return .givenBack(for: move.node)
                         }
@@ -205,8 +205,8 @@ package struct Executor: Sendable {
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
         var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: FailureCause(of: error))
         execution.leftovers?.add(to: &failure, holder: dialer.selfID)
-        if await disk.isForWantOfRoom(error) {
-            failure.message += "; without what it wrote, \(await disk.shortage)"
+        if await disk.isOutOfSpace(error) {
+            failure.message += "; without what it wrote, \(await disk.diskUsageSummary)"
         }
         guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
@@ -223,7 +223,7 @@ package struct Executor: Sendable {
     }
 
     private func run(
-        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferTally
+        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferStats
     ) async throws -> StepRequest.Outcome {
         // A device may be sought at many nodes, which need no inputs to say that they lack it.
         if case .exec(let step) = execution.operation.op {
@@ -244,7 +244,7 @@ package struct Executor: Sendable {
         let (outputs, seconds) = try await inQueue(ready, observer) { share in
             try await WaitNotice.during(
                 "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", observer.progress
-            ) { _ in await disk.makeRoom() }
+            ) { _ in await disk.reclaimSpace() }
             observer.started()
             let start = clock.now
             let outputs = try await Span.around("run") {
@@ -313,7 +313,7 @@ package struct Executor: Sendable {
             throw OperationError.unsupported("source \"\(source.identifier)\" came without its commit")
         }
         let chain = try await repositories.tree(request, revision, context: context)
-        records.noteUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
+        records.recordUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
         return chain
     }
 
@@ -334,15 +334,15 @@ package struct Executor: Sendable {
 
     /// Brings here what the step reads; the index of an input that nobody gives any more, if there is one.
     private func fetchInputs(
-        of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferTally
+        of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferStats
     ) async throws -> Int? {
         let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
         var aside: [SnapshotSelection] = []
         for (index, input) in execution.inputs.enumerated() {
             do {
                 let reading = SnapshotSelection(tree: input, selections: reads[index])
-                aside += await prefetcher.giveWay(to: input.chain.layers.map(\.id))
-                tally.add(prefetcher.claim(input.chain))
+                aside += await prefetcher.preempt(to: input.chain.layers.map(\.id))
+                tally.add(prefetcher.takeStats(input.chain))
                 execution.inputs[index].chain = try await WaitNotice.during(
                     "fetching the step's inputs from other nodes", observer.progress
                 ) { _ in try await fetcher.hold(reading, in: held) }

@@ -57,7 +57,7 @@ package struct PeerExportService: Sendable {
             }
             request.session = RemoteClient(build: request.build.id, coordinator: coordinator, dialer: dialer, trees: trees)
         }
-        return try await TransferTally.counting { try await runner.run(request, progress: progress) }
+        return try await TransferStats.counting { try await runner.run(request, progress: progress) }
     }
 
     private static func request(

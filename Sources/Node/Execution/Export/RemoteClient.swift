@@ -149,7 +149,7 @@ final class RemoteOutput: ByteDuplex, ByteSink {
     /// The client's next packet; nil once the home node has replied.
     func read() async throws -> [UInt8]? {
         guard let message = try await stream.receive() else { throw PeerCallError.ended }
-        if message.first == OutputMark.packet { return Array(message.dropFirst()) }
+        if message.first == OutputFrameType.packet { return Array(message.dropFirst()) }
         let answer = try Peerbuild_Peer_V1_SessionReply(serializedBytes: Array(message.dropFirst()))
         if answer.error.isEmpty { reply.fulfil(()) } else { reply.fail(VertexFailure(answer.error)) }
         return nil
@@ -157,7 +157,7 @@ final class RemoteOutput: ByteDuplex, ByteSink {
 
     func write(_ bytes: [UInt8]) async throws {
         guard isDirectory else { return try await StreamDuplex(stream).write(bytes) }
-        try await stream.send([OutputMark.packet] + bytes)
+        try await stream.send([OutputFrameType.packet] + bytes)
     }
 
     func finishWriting() async { await stream.finish() }
@@ -171,7 +171,7 @@ final class RemoteOutput: ByteDuplex, ByteSink {
 }
 
 /// The first byte of each message that a home node sends back on the stream of an output.
-package enum OutputMark {
+package enum OutputFrameType {
     /// A packet of the client.
     package static let packet: UInt8 = 0
     /// A `SessionReply`: the client has taken all, or will not.

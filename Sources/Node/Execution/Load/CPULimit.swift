@@ -3,13 +3,13 @@ internal import Glibc
 /// The number of CPUs that this process can use.
 package enum CPULimit {
     /// The least of the online CPUs, the affinity mask and the cgroups' CPU quotas, rounded up.
-    package static let count = usable(online: sysconf(Int32(_SC_NPROCESSORS_ONLN)), KernelText.content(of:))
+    package static let count = usable(online: sysconf(Int32(_SC_NPROCESSORS_ONLN)), KernelFile.content(of:))
 
     /// `content` returns the text of a file.
     static func usable(online: Int, _ content: (String) -> String?) -> Int {
         let mask = content("/proc/self/status")?.split(separator: "\n").first { $0.hasPrefix("Cpus_allowed:") }
         let allowed = mask.map { $0.drop { $0 != ":" }.compactMap(\.hexDigitValue).map(\.nonzeroBitCount).reduce(0, +) }
-        let groups = MemoryGroup.around(cgroup: content("/proc/self/cgroup") ?? "", controller: "cpu")
+        let groups = MemoryCgroup.enclosing(cgroup: content("/proc/self/cgroup") ?? "", controller: "cpu")
         let quotas = groups.compactMap { group -> Int? in
             // "QUOTA PERIOD" in microseconds; without a limit the quota is "max" in v2 and -1 in v1.
             let files = group.isUnified ? ["cpu.max"] : ["cpu.cfs_quota_us", "cpu.cfs_period_us"]

@@ -64,8 +64,8 @@ struct MountStubs {
             let now = Self.modified(directory)
             // A directory with entries stays: rmdir refuses it.
             guard unlinkat(directory.number, text, isDirectory ? Int32(AT_REMOVEDIR) : 0) == 0 else { continue }
-            let isUntouched = now.tv_sec == stub.parentAfter.tv_sec && now.tv_nsec == stub.parentAfter.tv_nsec
-            let restored = isUntouched ? stub.parentBefore : now
+            let isInitial = now.tv_sec == stub.parentAfter.tv_sec && now.tv_nsec == stub.parentAfter.tv_nsec
+            let restored = isInitial ? stub.parentBefore : now
             futimens(directory.number, [.omit, restored])
         }
     }

@@ -9,7 +9,7 @@ internal import Tasks
 internal import Transfer
 
 /// The calls of the peer service `mounts`.
-struct MountPeers: Sendable {
+struct MountClient: Sendable {
     /// How long a member may send nothing; one that membership declares dead is given up at once.
     static let idleTimeout = Duration.seconds(30)
     /// How long a node may work on an answer: a snapshot or a merge of the largest mount on a slow disk.
@@ -17,7 +17,7 @@ struct MountPeers: Sendable {
     /// Tries of a call whose link breaks, or of a merge whose transfer fails.
     static let attemptsMax = 3
     /// How often waits look at their condition; also the pause before a retry.
-    static let pollPeriod = Duration.milliseconds(200)
+    static let pollInterval = Duration.milliseconds(200)
 
     let dialer: any PeerDialer
 
@@ -53,20 +53,20 @@ struct MountPeers: Sendable {
     ) async throws -> Value {
         var attempt = 1
         while true {
-            let (stream, answer): (any PeerStream, MountMessage)
-            do { (stream, answer) = try await ask(message.encoded(about: key), at: peer) } catch {
+            let (stream, response): (any PeerStream, MountMessage)
+            do { (stream, response) = try await send(message.encoded(about: key), at: peer) } catch {
                 if case PeerCallError.timedOut = error { throw error }
                 guard attempt < Self.attemptsMax, dialer.isLive(peer) else { throw error }
                 attempt += 1
-                try await Task.sleep(for: Self.pollPeriod)
+                try await Task.sleep(for: Self.pollInterval)
                 continue
             }
             defer { stream.reset() }
-            return try await body(answer)
+            return try await body(response)
         }
     }
 
-    private func ask(_ request: [UInt8], at peer: PeerID) async throws -> (any PeerStream, MountMessage) {
+    private func send(_ request: [UInt8], at peer: PeerID) async throws -> (any PeerStream, MountMessage) {
         let stream = try await whileLive(peer) { try await dialer.open(.mounts, to: peer) }
         do {
             try await stream.send(request)
@@ -75,8 +75,8 @@ struct MountPeers: Sendable {
                 guard let bytes = try await whileLive(peer, { try await Self.receive(on: stream) }) else {
                     throw PeerCallError.ended
                 }
-                let answer = try MountMessage.decode(bytes).message
-                if answer != .working { return (stream, answer) }
+                let response = try MountMessage.decode(bytes).message
+                if response != .working { return (stream, response) }
             }
             throw PeerCallError.timedOut(.mounts, peer)
         } catch {
@@ -95,7 +95,7 @@ struct MountPeers: Sendable {
             group.addTask {
                 let end = ContinuousClock.now + Self.idleTimeout
                 repeat {
-                    try await Task.sleep(for: Self.pollPeriod)
+                    try await Task.sleep(for: Self.pollInterval)
                 } while ContinuousClock.now < end && dialer.isLive(peer)
                 throw PeerCallError.timedOut(.mounts, peer)
             }
@@ -120,7 +120,7 @@ struct MountStatus: Hashable, Sendable {
     /// The writes that its snapshots contain.
     var vector = VersionVector()
     /// Why it has further writes that it cannot give to other nodes.
-    var failure: KeptMount.Failure?
+    var failure: TrackedMount.Failure?
 }
 
 /// A message about a cache mount.
@@ -130,7 +130,7 @@ enum MountMessage: Hashable, Sendable {
     case status(MountStatus)
     /// Asks for a `snapshot` of a generation with writes that the vector lacks. It stays pinned until the stream ends.
     case open(generation: UInt64, beyond: VersionVector)
-    case snapshot(KeptMount.Snapshot?)
+    case snapshot(TrackedMount.Snapshot?)
     /// This layer did not arrive: verify it, and replace it if it is damaged; `done` answers.
     case verify(Digest)
     /// Merge the sender's replica, of so many bytes: at once if the sender drains, else when idle; `done` answers.
@@ -140,7 +140,7 @@ enum MountMessage: Hashable, Sendable {
     /// The answer is being prepared.
     case working
 
-    private static let textBytesMax = KeptMount.idBytesMax
+    private static let textBytesMax = TrackedMount.idBytesMax
 
     func encoded(about key: String) throws -> [UInt8] {
         var message = Peerbuild_Peer_V1_MountMessage()

@@ -14,11 +14,11 @@ internal import Worker
 /// Makes snapshots of the directories of cache mounts, and merges other replicas into them.
 ///
 /// The caller of a method that gets a mount has that mount's turn.
-struct MountCopies: Sendable {
+struct MountSnapshotter: Sendable {
     /// Names in a snapshot: each takes some hundred bytes of memory on the nodes that make and merge it.
     static let entriesMax = 500_000
     /// A snapshot takes at most this part of the disk: during a merge its content is there up to four times.
-    static let diskPart: Int64 = 8
+    static let diskDivisor: Int64 = 8
     /// Longest list of file locks that is read: some 250,000 locks.
     private static let lockListBytesMax = 16 << 20
 
@@ -29,20 +29,20 @@ struct MountCopies: Sendable {
     }
 
     /// A copy does not fit this node's limit or disk.
-    struct NoRoom: Error, CustomStringConvertible {
+    struct NoSpace: Error, CustomStringConvertible {
         let description: String
     }
 
     var fetcher: LayerFetcher
     let disk: GarbageCollector
-    let layers: VersionLayers
+    let layers: MountSnapshotLayers
     /// Largest snapshot, whatever the disk.
     let bytesMax: Int64
 
     private var snapshots: SnapshotStore { fetcher.snapshots }
 
     /// Largest snapshot that this node makes or takes.
-    var limit: Int64 { min(bytesMax, (FileSystem.space(at: snapshots.root)?.total ?? .max) / Self.diskPart) }
+    var limit: Int64 { min(bytesMax, (FileSystem.space(at: snapshots.root)?.total ?? .max) / Self.diskDivisor) }
 
     // MARK: Snapshots
 
@@ -51,42 +51,42 @@ struct MountCopies: Sendable {
     /// `isInitial`: the directory has only its initial content, which every write to any replica supersedes.
     /// Returns the device and inode numbers of its files.
     @discardableResult
-    func save(_ mount: KeptMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
+    func save(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
         let held = LayerPins(snapshots)
         defer { held.release() }
-        let (previous, facts, snapshots, limit) = (mount.snapshot(pinnedIn: held), mount.facts, snapshots, limit)
-        let time = facts.writers > 0 ? UnixTime.milliseconds : facts.written
-        let stamp = isInitial ? .initial : facts.vector.nextStamp(writer: facts.writer, unixMilliseconds: time)
-        await disk.makeRoom()
-        let (snapshot, scan) = try await Self.stoppably { isStopped in
-            try snapshots.withScratchDirectory { spool -> (KeptMount.Snapshot?, DirectoryScan) in
+        let (previous, state, snapshots, limit) = (mount.snapshot(pinnedIn: held), mount.state, snapshots, limit)
+        let time = state.writers > 0 ? UnixTime.milliseconds : state.written
+        let stamp = isInitial ? .initial : state.vector.nextStamp(writer: state.writer, unixMilliseconds: time)
+        await disk.reclaimSpace()
+        let (snapshot, scan) = try await Self.runCancellable { isStopped in
+            try snapshots.withScratchDirectory { spool -> (TrackedMount.Snapshot?, DirectoryScan) in
                 let scan = try DirectoryScan(
-                    of: mount.directory.path, known: previous == nil ? FileDigests() : facts.digests,
-                    spool: facts.writers > 0 ? spool : nil, bytesMax: limit, entriesMax: Self.entriesMax,
+                    of: mount.directory.path, known: previous == nil ? FileDigests() : state.digests,
+                    spool: state.writers > 0 ? spool : nil, bytesMax: limit, entriesMax: Self.entriesMax,
                     isStopped: isStopped)
                 var replica = try load(previous)
                 let old = replica.entries
                 guard replica.record(scan.manifest, at: stamp) else { return (previous, scan) }
-                try checkRoom(for: Self.contents(of: scan.manifest.entries, missingIn: old).values.reduce(0, +))
-                replica.sources = facts.sources
+                try checkSpace(for: Self.contents(of: scan.manifest.entries, missingIn: old).values.reduce(0, +))
+                replica.sources = state.sources
                 let layer = try snapshots.store(
                     replica, from: previous.map { [$0.layer.id] } ?? [], and: scan, isStopped: isStopped)
                 guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
-                return (KeptMount.Snapshot(layer: layer, vector: replica.vector), scan)
+                return (TrackedMount.Snapshot(layer: layer, vector: replica.vector), scan)
             }
         }
-        mount.change { ($0.snapshot, $0.saved, $0.digests, $0.failure) = (snapshot, facts.ended, scan.digests, nil) }
+        mount.change { ($0.snapshot, $0.saved, $0.digests, $0.failure) = (snapshot, state.ended, scan.digests, nil) }
         // If the directory was removed meanwhile, the layer may lack files, and is nobody's snapshot.
-        if let snapshot, mount.facts.isGone { layers.discard(snapshot.layer.id) }
+        if let snapshot, mount.state.isRemoved { layers.discard(snapshot.layer.id) }
         return scan.inodes
     }
 
     /// Makes a directory equal to its snapshot again: after a reboot, an interrupted merge, or its removal by hand.
-    func restore(_ mount: KeptMount) async throws {
+    func restore(_ mount: TrackedMount) async throws {
         let held = LayerPins(snapshots)
         defer { held.release() }
         guard let layer = mount.snapshot(pinnedIn: held)?.layer.id else { return }
-        let digests = try await Self.stoppably { [snapshots] isStopped in
+        let digests = try await Self.runCancellable { [snapshots] isStopped in
             try mount.directory.update { path, staging in
                 let found = try DirectoryScan(of: path, known: FileDigests(), isStopped: isStopped)
                 var digests = found.digests
@@ -106,16 +106,16 @@ struct MountCopies: Sendable {
     /// The mount's own snapshot has to be up to date. `guarded` are the files whose locks make the merge wait.
     /// - Throws: `Locked`, `NoRoom`, `LayersUnavailable`, `SnapshotError`.
     func merge(
-        _ other: LayerDescriptor, from holders: [PeerID], into mount: KeptMount, guarded: Set<SIMD2<UInt64>>
+        _ other: LayerDescriptor, from holders: [PeerID], into mount: TrackedMount, guarded: Set<SIMD2<UInt64>>
     ) async throws {
         guard other.bytes <= limit else {
-            throw NoRoom(description: "it has \(other.bytes) bytes, and this node takes \(limit) at most")
+            throw NoSpace(description: "it has \(other.bytes) bytes, and this node takes \(limit) at most")
         }
         let (held, snapshots) = (LayerPins(snapshots), snapshots)
         var temporary: [Digest] = []
         defer {
             held.release()
-            for layer in temporary where layer != mount.facts.snapshot?.layer.id { layers.discard(layer) }
+            for layer in temporary where layer != mount.state.snapshot?.layer.id { layers.discard(layer) }
         }
         let (previous, isLocal) = (mount.snapshot(pinnedIn: held), held.hold([other.id]))
         let whole =
@@ -126,7 +126,7 @@ struct MountCopies: Sendable {
             let part = try LayerPart(of: whole, files: isSelected)
             temporary.append(part.manifest.id)
             try await fetcher.pull(part, from: holders)
-            guard held.hold([part.manifest.id]) else { throw LayersUnavailable(layer: other.id, asked: holders.count) }
+            guard held.hold([part.manifest.id]) else { throw LayersUnavailable(layer: other.id, holdersTried: holders.count) }
             return part.manifest.id
         }
         let index = try await fetch { path, _ in path == MountReplica.indexName }
@@ -138,23 +138,23 @@ struct MountCopies: Sendable {
         }
         // Once in the layer, once in the directory.
         let bytes = 2 * missing.values.reduce(0, +)
-        await disk.makeRoom(for: bytes)
-        try checkRoom(for: bytes)
+        await disk.reclaimSpace(for: bytes)
+        try checkSpace(for: bytes)
         let fetched = missing.isEmpty ? [] : [try await fetch { missing[$1] != nil }]
-        let layer = try await Self.stoppably { isStopped in
+        let layer = try await Self.runCancellable { isStopped in
             try snapshots.store(
                 merged, from: (previous.map { [$0.layer.id] } ?? []) + fetched, and: nil, isStopped: isStopped)
         }
         temporary.append(layer.id)
         guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
         mount.change { $0.needsRestore = $0.snapshot != nil && $0.writers == 0 && !$0.hasUnsavedWrites }
-        let digests = try await Self.stoppably { isStopped in
+        let digests = try await Self.runCancellable { isStopped in
             try mount.directory.update {
                 try snapshots.patch($0, from: old, to: layer.id, staging: $1, isStopped: isStopped)
             }
         }
         mount.change {
-            ($0.snapshot, $0.needsRestore) = (KeptMount.Snapshot(layer: layer, vector: merged.vector), false)
+            ($0.snapshot, $0.needsRestore) = (TrackedMount.Snapshot(layer: layer, vector: merged.vector), false)
             $0.digests.add(digests)
             $0.sources.merge(merged.sources)
         }
@@ -184,7 +184,7 @@ struct MountCopies: Sendable {
         (try? await BlockingThread.run { try LayerInspector(of: snapshots).verify(layer).isEmpty }) != true
     }
 
-    private func load(_ snapshot: KeptMount.Snapshot?) throws -> MountReplica {
+    private func load(_ snapshot: TrackedMount.Snapshot?) throws -> MountReplica {
         guard let layer = snapshot?.layer.id else { return MountReplica() }
         return try snapshots.replica(of: snapshots.manifest(of: layer), indexIn: layer)
     }
@@ -198,22 +198,22 @@ struct MountCopies: Sendable {
     }
 
     /// Steps need the disk more than copies do: a copy leaves as much as it takes.
-    private func checkRoom(for bytes: Int64) throws {
+    private func checkSpace(for bytes: Int64) throws {
         guard let free = FileSystem.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
-        throw NoRoom(description: "a copy takes \(bytes) bytes, and the disk has only \(free) free")
+        throw NoSpace(description: "a copy takes \(bytes) bytes, and the disk has only \(free) free")
     }
 
     /// Runs work on a thread; its argument tells whether this task was cancelled.
-    private static func stoppably<Value: Sendable>(
+    private static func runCancellable<Value: Sendable>(
         _ work: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
     ) async throws -> Value {
-        let stop = Stop()
+        let stop = StopFlag()
         return try await withTaskCancellationHandler {
-            try await BlockingThread.run { try work { stop.isRaised.load(ordering: .relaxed) } }
+            try await BlockingThread.run { try work { stop.isSet.load(ordering: .relaxed) } }
         } onCancel: {
-            stop.isRaised.store(true, ordering: .relaxed)
+            stop.isSet.store(true, ordering: .relaxed)
         }
     }
 
-    private final class Stop: Sendable { let isRaised = Atomic(false) }
+    private final class StopFlag: Sendable { let isSet = Atomic(false) }
 }

@@ -11,10 +11,10 @@ internal import Worker
 /// One replica of a cache mount: a directory for steps, and its latest snapshot as a pinned layer.
 ///
 /// The directory is the snapshot plus what steps have written since. A note on the directory keeps that over a restart.
-final class KeptMount: Sendable {
+final class TrackedMount: Sendable {
     /// Bytes of an id that fit a note; the rest is only missing from messages.
     static let idBytesMax = 1_024
-    private static let noteFormat: UInt8 = 2
+    private static let stateFormat: UInt8 = 2
     /// Another boot of the machine may have lost writes to the directory.
     private static let boot = Array(
         (try? FileHandle(forReadingAtPath: "/proc/sys/kernel/random/boot_id")?.readToEnd()) ?? Data())
@@ -32,7 +32,7 @@ final class KeptMount: Sendable {
         var isPermanent: Bool
     }
 
-    struct Facts {
+    struct State {
         /// The name that steps give the mount.
         var id = ""
         var generation: MountGeneration
@@ -54,7 +54,7 @@ final class KeptMount: Sendable {
         var sources = SourceHistory()
         var failure: (cause: Failure, retry: ContinuousClock.Instant)?
         /// The directory is being removed; its path may be another one's.
-        var isGone = false
+        var isRemoved = false
 
         var vector: VersionVector { snapshot?.vector ?? VersionVector() }
         /// Whether finished steps have written what the snapshot lacks.
@@ -69,40 +69,40 @@ final class KeptMount: Sendable {
     }
 
     let directory: CacheMountDirectory
-    private let layers: VersionLayers
-    private let current: Mutex<Facts>
+    private let layers: MountSnapshotLayers
+    private let current: Mutex<State>
     /// Nil while nobody has the turn; else those that wait for it.
     private let waiters = Mutex<[AsyncStream<Void>.Continuation]?>(nil)
 
-    var facts: Facts { current.withLock { $0 } }
+    var state: State { current.withLock { $0 } }
 
     /// A replica of a `generation` whose directory is yet to be created.
-    init(_ directory: CacheMountDirectory, generation: MountGeneration, layers: VersionLayers) {
+    init(_ directory: CacheMountDirectory, generation: MountGeneration, layers: MountSnapshotLayers) {
         (self.directory, self.layers) = (directory, layers)
-        current = Mutex(Facts(generation: generation))
+        current = Mutex(State(generation: generation))
     }
 
     /// The replica that an earlier process left; without a readable note all its files count as unsaved writes.
-    init(found directory: CacheMountDirectory, layers: VersionLayers) {
+    init(found directory: CacheMountDirectory, layers: MountSnapshotLayers) {
         (self.directory, self.layers) = (directory, layers)
-        current = Mutex((try? Self.read(directory.note, layers)) ?? Facts(generation: MountGeneration(), ended: 1))
+        current = Mutex((try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), ended: 1))
     }
 
     /// Changes the facts and notes them; the layer of a new snapshot has to be pinned meanwhile.
-    func change(_ body: (inout Facts) -> Void) {
-        current.withLock { facts in
-            let old = facts.snapshot?.layer.id
-            body(&facts)
-            if facts.isGone { facts.snapshot = nil }
-            if let new = facts.snapshot?.layer.id, new != old, !layers.keep(new) { facts.dropSnapshot() }
-            if let old, old != facts.snapshot?.layer.id { layers.letGo(old) }
-            if !facts.isGone { directory.write(note: Self.note(of: facts)) }
+    func change(_ body: (inout State) -> Void) {
+        current.withLock { state in
+            let old = state.snapshot?.layer.id
+            body(&state)
+            if state.isRemoved { state.snapshot = nil }
+            if let new = state.snapshot?.layer.id, new != old, !layers.pin(new) { state.dropSnapshot() }
+            if let old, old != state.snapshot?.layer.id { layers.unpin(old) }
+            if !state.isRemoved { directory.write(note: Self.note(of: state)) }
         }
     }
 
     /// The snapshot, with its layer pinned in `held`.
     func snapshot(pinnedIn held: LayerPins) -> Snapshot? {
-        current.withLock { facts in facts.snapshot.flatMap { held.hold([$0.layer.id]) ? $0 : nil } }
+        current.withLock { state in state.snapshot.flatMap { held.hold([$0.layer.id]) ? $0 : nil } }
     }
 
     func forgetDigests() { current.withLock { $0.digests = FileDigests() } }
@@ -110,7 +110,7 @@ final class KeptMount: Sendable {
     /// Runs `body` while no other one runs: snapshots, merges and the entry of steps take turns.
     ///
     /// - Throws: `CancellationError` while it waits.
-    func inTurn<Value>(_ body: () async throws -> Value) async throws -> Value {
+    func withExclusiveAccess<Value>(_ body: () async throws -> Value) async throws -> Value {
         while true {
             try Task.checkCancellation()
             let (ends, end) = AsyncStream.makeStream(of: Void.self)
@@ -126,74 +126,74 @@ final class KeptMount: Sendable {
     }
 
     /// The facts as a node finds them that is killed now.
-    private static func note(of facts: Facts) -> [UInt8] {
+    private static func note(of state: State) -> [UInt8] {
         var writer = ByteWriter()
-        writer.append(noteFormat)
+        writer.append(stateFormat)
         writer.appendBlock(boot)
-        writer.appendBlock(facts.id.utf8.prefix(idBytesMax))
-        facts.generation.encode(to: &writer)
-        writer.append(facts.written)
-        writer.append(UInt8(facts.hasUnsavedWrites || facts.writers > 0 ? 1 : 0))
-        writer.append(UInt8(facts.needsRestore ? 1 : 0))
-        writer.appendBlock(facts.snapshot?.layer.id.bytes ?? [])
+        writer.appendBlock(state.id.utf8.prefix(idBytesMax))
+        state.generation.encode(to: &writer)
+        writer.append(state.written)
+        writer.append(UInt8(state.hasUnsavedWrites || state.writers > 0 ? 1 : 0))
+        writer.append(UInt8(state.needsRestore ? 1 : 0))
+        writer.appendBlock(state.snapshot?.layer.id.bytes ?? [])
         return writer.bytes
     }
 
-    private static func read(_ note: [UInt8], _ layers: VersionLayers) throws -> Facts {
+    private static func read(_ note: [UInt8], _ layers: MountSnapshotLayers) throws -> State {
         var reader = ByteReader(note)
-        guard try reader.read(UInt8.self) == noteFormat else { throw CodecError.invalid(field: "format") }
+        guard try reader.read(UInt8.self) == stateFormat else { throw CodecError.invalid(field: "format") }
         let isSameBoot = try reader.readBlock("boot", limit: note.count) == boot && !boot.isEmpty
         let id = String(decoding: try reader.readBlock("id", limit: note.count), as: UTF8.self)
-        var facts = Facts(id: id, generation: try MountGeneration(from: &reader))
-        facts.written = min(try reader.read(UInt64.self), UInt64(Int64.max))
-        facts.ended = Int(try reader.read(UInt8.self))
-        facts.needsRestore = try (reader.read(UInt8.self) != 0 || !isSameBoot) && !facts.hasUnsavedWrites
+        var state = State(id: id, generation: try MountGeneration(from: &reader))
+        state.written = min(try reader.read(UInt64.self), UInt64(Int64.max))
+        state.ended = Int(try reader.read(UInt8.self))
+        state.needsRestore = try (reader.read(UInt8.self) != 0 || !isSameBoot) && !state.hasUnsavedWrites
         let snapshots = layers.snapshots
         guard let layer = Digest(bytes: try reader.readBlock("layer", limit: Digest.byteCount)),
             let replica = try? snapshots.replica(of: snapshots.manifest(of: layer), indexIn: layer),
-            let descriptor = try? snapshots.descriptor(of: layer), layers.keep(layer)
+            let descriptor = try? snapshots.descriptor(of: layer), layers.pin(layer)
         else {
-            facts.dropSnapshot()
-            return facts
+            state.dropSnapshot()
+            return state
         }
-        (facts.snapshot, facts.sources) = (Snapshot(layer: descriptor, vector: replica.vector), replica.sources)
-        return facts
+        (state.snapshot, state.sources) = (Snapshot(layer: descriptor, vector: replica.vector), replica.sources)
+        return state
     }
 }
 
 /// The layers of snapshots: pinned while a directory has them, and removed afterwards.
-final class VersionLayers: Sendable {
+final class MountSnapshotLayers: Sendable {
     /// Layers that wait for a peer's pull to end; collections take further ones, like any unused layer.
-    private static let looseMax = 64
+    private static let unusedMax = 64
 
     let snapshots: SnapshotStore
-    private let loose = Mutex<[Digest]>([])
+    private let unused = Mutex<[Digest]>([])
 
     init(_ snapshots: SnapshotStore) { self.snapshots = snapshots }
 
-    var hasLoose: Bool { loose.withLock { !$0.isEmpty } }
+    var hasUnused: Bool { unused.withLock { !$0.isEmpty } }
 
     /// False when the layer is not here.
-    func keep(_ layer: Digest) -> Bool {
+    func pin(_ layer: Digest) -> Bool {
         guard (try? snapshots.pin([layer])) != nil else { return false }
-        loose.withLock { $0.removeAll { $0 == layer } }
+        unused.withLock { $0.removeAll { $0 == layer } }
         return true
     }
 
-    func letGo(_ layer: Digest) {
+    func unpin(_ layer: Digest) {
         snapshots.unpin([layer])
         discard(layer)
     }
 
     /// Has the next `tidy` remove a layer, unless somebody needs it.
     func discard(_ layer: Digest) {
-        loose.withLock { $0 = $0.filter { $0 != layer }.suffix(Self.looseMax - 1) + [layer] }
+        unused.withLock { $0 = $0.filter { $0 != layer }.suffix(Self.unusedMax - 1) + [layer] }
     }
 
     /// Blocks its thread.
-    func tidy() {
-        for layer in loose.withLock({ $0 }) where (try? snapshots.remove(layer)) != nil {
-            loose.withLock { $0.removeAll { $0 == layer } }
+    func removeUnused() {
+        for layer in unused.withLock({ $0 }) where (try? snapshots.remove(layer)) != nil {
+            unused.withLock { $0.removeAll { $0 == layer } }
         }
     }
 }

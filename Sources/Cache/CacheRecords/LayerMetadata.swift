@@ -1,7 +1,7 @@
 package import OCI
 
 /// What a node remembers of a layer beside its content, for `du` and `prune`.
-package struct LayerFacts: Hashable, Sendable {
+package struct LayerMetadata: Hashable, Sendable {
     /// What made a layer, in BuildKit's words.
     package enum Kind: String, Sendable {
         case regular

@@ -8,7 +8,7 @@ internal import Synchronization
 /// times as long as finding the row.
 ///
 /// An entry counts only for the very text that it was made of, so no change of the store has to tell it.
-final class DecodedOutputs: Sendable {
+final class DecodedOutputsCache: Sendable {
     /// Of all texts, whose values take about twice as much; with more, all are forgotten.
     static let bytesMax = 256 << 10
 

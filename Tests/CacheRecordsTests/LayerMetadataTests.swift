@@ -25,7 +25,7 @@ private func withScratch(_ body: (String) throws -> Void) throws {
     try body(path + "/records.db")
 }
 
-@Suite struct LayerFactsTests {
+@Suite struct LayerMetadataTests {
     @Test func `a layer has the words and time of the record that made it, and the uses of all that name it`() throws {
         try withScratch { path in
             do {
@@ -34,20 +34,20 @@ private func withScratch(_ body: (String) throws -> Void) throws {
                 try store.store(record(2, [1, 2, 3], at: 20), aliases: [key(20)])
                 try store.touch(key(20), at: 500)
                 try store.touch(key(20), at: 400)
-                store.noteUse(of: layer(9).id, LayerFacts(bytes: 9, created: 30, kind: .localSource, text: "local"))
-                store.noteUse(of: layer(9).id, LayerFacts(bytes: 9, created: 60, kind: .localSource, text: "local"))
+                store.noteUse(of: layer(9).id, LayerMetadata(bytes: 9, created: 30, kind: .localSource, text: "local"))
+                store.noteUse(of: layer(9).id, LayerMetadata(bytes: 9, created: 60, kind: .localSource, text: "local"))
                 try store.flush()
             }
             let facts = try RecordStore(path: path).layers()
             #expect(
-                facts[layer(1).id] == LayerFacts(bytes: 1, created: 10, lastUsed: 500, uses: 4, text: "RUN 1"))
+                facts[layer(1).id] == LayerMetadata(bytes: 1, created: 10, lastUsed: 500, uses: 4, text: "RUN 1"))
             #expect(
                 facts[layer(3).id]
-                    == LayerFacts(
+                    == LayerMetadata(
                         bytes: 3, created: 20, lastUsed: 500, uses: 3, text: "RUN 2", parent: layer(2).id))
             #expect(
                 facts[layer(9).id]
-                    == LayerFacts(bytes: 9, created: 30, lastUsed: 60, uses: 2, kind: .localSource, text: "local"))
+                    == LayerMetadata(bytes: 9, created: 30, lastUsed: 60, uses: 2, kind: .localSource, text: "local"))
             #expect(facts.count == 4)
         }
     }

@@ -12,7 +12,7 @@ internal import Transfer
 internal import Worker
 
 /// A step's entry into the directory of a cache mount: brings it up to date, and warns of what the step will miss.
-struct MountEntry {
+struct MountPreparation {
     /// Parts of the ids of well-known caches whose tools go by content or version, and never by modification time.
     private static let contentKeyedCaches = [
         "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
@@ -20,26 +20,26 @@ struct MountEntry {
     ]
 
     let mounts: ClusterMounts
-    let mount: KeptMount
+    let mount: TrackedMount
     let use: CacheMountUse
     let context: OperationContext
 
     /// `answers` are what the other members had of the mount when the step asked; nil where one did not answer.
     ///
     /// - Throws: `CancellationError`, the errors of `create`, and a failure that sends the step to another node.
-    func run(_ answers: [(PeerID, MountStatus?)], _ create: CacheMountPlan.Create) async throws {
-        var update = MountUpdate(mount, of: mounts)
+    func run(_ statuses: [(PeerID, MountStatus?)], _ create: CacheMountPlan.Create) async throws {
+        var update = MountSync(mount, of: mounts)
         update.progress = context.progress
         let isExchanged = mounts.isExchanged(use.id)
-        if isExchanged { try await pull(answers, with: update) }
+        if isExchanged { try await pull(statuses, with: update) }
         let notice = "waiting for the cache mount \(use.id), which is being saved or merged for another step"
         try await WaitNotice.during(notice, context.progress) { isOver in
-            try await mount.inTurn {
+            try await mount.withExclusiveAccess {
                 isOver()
                 try await update.restoreIfNeeded()
                 if !mount.directory.isThere {
                     try await create()
-                    if isExchanged, use.hasInitialContent { _ = try? await mounts.saveInTurn(mount, isInitial: true) }
+                    if isExchanged, use.hasInitialContent { _ = try? await mounts.saveLocked(mount, isInitial: true) }
                 }
                 try Task.checkCancellation()
                 if use.writes { warnOfBackdatedSources() }
@@ -53,16 +53,16 @@ struct MountEntry {
         }
     }
 
-    private func pull(_ answers: [(PeerID, MountStatus?)], with update: MountUpdate) async throws {
+    private func pull(_ statuses: [(PeerID, MountStatus?)], with update: MountSync) async throws {
         for other in mounts.replicas(of: use.key) where other !== mount { await mounts.save(other) }
         let own = mounts.status(of: use.key)
         var holders: [(node: PeerID, status: MountStatus)] = []
-        for (node, status) in answers {
+        for (node, status) in statuses {
             guard let status else {
                 warn(missing: node, "it did not answer")
                 continue
             }
-            if status.generation.id == mount.facts.generation.id { holders.append((node, status)) }
+            if status.generation.id == mount.state.generation.id { holders.append((node, status)) }
         }
         // The newest snapshot often contains the others.
         holders.sort { $0.status.vector.latest > $1.status.vector.latest }
@@ -74,7 +74,7 @@ struct MountEntry {
         for (node, status) in [(node: mounts.dialer.selfID, status: own)] + holders {
             do { try await update.pull(status.vector, from: node) } catch {
                 try Task.checkCancellation()
-                if error is MountCopies.NoRoom, status.vector.covers(own.vector) { try refuse(for: node, "\(error)") }
+                if error is MountSnapshotter.NoSpace, status.vector.covers(own.vector) { try refuse(for: node, "\(error)") }
                 warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
             }
         }
@@ -100,7 +100,7 @@ struct MountEntry {
 
     private func warnOfBackdatedSources() {
         guard !Self.contentKeyedCaches.contains(where: { use.id.contains($0) }) else { return }
-        let paths = mount.facts.sources.backdatedChanges(in: use.sources)
+        let paths = mount.state.sources.backdatedChanges(in: use.sources)
         guard let first = paths.first else { return }
         let more = paths.count > 1 ? " (and \(paths.count - 1) more)" : ""
         warn(
@@ -116,20 +116,20 @@ struct MountEntry {
 }
 
 /// Merges the writes of other replicas into a directory that the caller has leased.
-struct MountUpdate {
+struct MountSync {
     /// How long a merge waits for a running step to release its file locks in the mount; then it goes ahead.
     static let fileLockTimeout = Duration.seconds(600)
     /// Snapshots that are merged from one node, which has one for each directory of the mount.
     private static let snapshotsMax = 256
 
     let mounts: ClusterMounts
-    let mount: KeptMount
-    var copies: MountCopies
+    let mount: TrackedMount
+    var snapshotter: MountSnapshotter
     var progress: OperationContext.Progress = { _ in }
-    private let lockDeadline = ContinuousClock.now + MountUpdate.fileLockTimeout
+    private let lockDeadline = ContinuousClock.now + MountSync.fileLockTimeout
 
-    init(_ mount: KeptMount, of mounts: ClusterMounts) {
-        (self.mounts, self.mount, copies) = (mounts, mount, mounts.copies)
+    init(_ mount: TrackedMount, of mounts: ClusterMounts) {
+        (self.mounts, self.mount, snapshotter) = (mounts, mount, mounts.snapshotter)
     }
 
     private var key: String { mount.directory.key }
@@ -141,25 +141,25 @@ struct MountUpdate {
         var failures = 0
         for _ in 0..<Self.snapshotsMax {
             do {
-                guard !mount.facts.vector.covers(wanted), try await mergeNext(from: holder) else { return }
-            } catch let locked as MountCopies.Locked {
-                let notice = "waiting for another step to release its file locks in the cache mount \(mount.facts.id)"
+                guard !mount.state.vector.covers(wanted), try await mergeNext(from: holder) else { return }
+            } catch let locked as MountSnapshotter.Locked {
+                let notice = "waiting for another step to release its file locks in the cache mount \(mount.state.id)"
                 try await WaitNotice.during(notice, progress) { _ in
                     repeat {
-                        try await Task.sleep(for: MountPeers.pollPeriod)
-                    } while ContinuousClock.now < lockDeadline && MountCopies.areLocked(locked.inodes)
+                        try await Task.sleep(for: MountClient.pollInterval)
+                    } while ContinuousClock.now < lockDeadline && MountSnapshotter.areLocked(locked.inodes)
                 }
             } catch {
                 try Task.checkCancellation()
                 failures += 1
-                guard failures < MountPeers.attemptsMax, error is LayersUnavailable || error is SnapshotError,
+                guard failures < MountClient.attemptsMax, error is LayersUnavailable || error is SnapshotError,
                     mounts.dialer.isLive(holder)
                 else { throw error }
                 if let missing = error as? LayersUnavailable {
                     try? await mounts.peers.request(.verify(missing.layer), about: key, at: holder)
                 } else if case SnapshotError.corruptLayer = error {
                     for replica in mounts.replicas(of: key) {
-                        try await replica.inTurn { await mounts.verifySnapshot(of: replica) }
+                        try await replica.withExclusiveAccess { await mounts.verifySnapshot(of: replica) }
                         await mounts.save(replica)
                     }
                 }
@@ -169,11 +169,11 @@ struct MountUpdate {
 
     /// Restores the directory from its snapshot if it needs that; the caller has the mount's turn.
     func restoreIfNeeded() async throws {
-        guard mount.facts.needsRestore || !mount.directory.isThere else { return }
-        do { try await copies.restore(mount) } catch {
+        guard mount.state.needsRestore || !mount.directory.isThere else { return }
+        do { try await snapshotter.restore(mount) } catch {
             try Task.checkCancellation()
             await mounts.verifySnapshot(of: mount)
-            if mount.facts.snapshot != nil { throw error }
+            if mount.state.snapshot != nil { throw error }
         }
         // Nothing is left of what steps may have written to a directory that is gone.
         if !mount.directory.isThere { mount.change { $0.saved = $0.ended } }
@@ -181,7 +181,7 @@ struct MountUpdate {
 
     /// False if the holder has nothing more.
     private func mergeNext(from holder: PeerID) async throws -> Bool {
-        let (generation, vector) = (mount.facts.generation.id, mount.facts.vector)
+        let (generation, vector) = (mount.state.generation.id, mount.state.vector)
         guard holder != mounts.dialer.selfID else {
             let held = LayerPins(mounts.layers.snapshots)
             defer { held.release() }
@@ -196,21 +196,21 @@ struct MountUpdate {
         }
     }
 
-    private func merge(_ snapshot: KeptMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
+    private func merge(_ snapshot: TrackedMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
         guard let snapshot else { return false }
-        let line = "cache mount \(mount.facts.id): merging the changes of \(mounts.dialer.name(of: holder))"
+        let line = "cache mount \(mount.state.id): merging the changes of \(mounts.dialer.name(of: holder))"
         progress(.started(line))
         defer {
             progress(.done(line))
-            mounts.jobs.start { [mounts] in await mounts.tidyAside() }
+            mounts.jobs.start { [mounts] in await mounts.cleanUpInBackground() }
         }
-        try await mount.inTurn {
-            guard !mount.facts.vector.covers(snapshot.vector) else { return }
+        try await mount.withExclusiveAccess {
+            guard !mount.state.vector.covers(snapshot.vector) else { return }
             try await restoreIfNeeded()
-            let facts = mount.facts
-            let isSaved = facts.snapshot == nil ? !mount.directory.isThere : !facts.hasUnsavedWrites && facts.users == 0
-            let inodes = isSaved ? [] : try await mounts.saveInTurn(mount)
-            try await copies.merge(
+            let state = mount.state
+            let isSaved = state.snapshot == nil ? !mount.directory.isThere : !state.hasUnsavedWrites && state.users == 0
+            let inodes = isSaved ? [] : try await mounts.saveLocked(mount)
+            try await snapshotter.merge(
                 snapshot.layer, from: [holder], into: mount, guarded: ContinuousClock.now < lockDeadline ? inodes : [])
             mounts.boundDigests(keeping: mount)
         }

@@ -2,7 +2,7 @@ internal import Files
 internal import Glibc
 
 /// What the kernel says of itself in text, below `/proc` and `/sys`.
-package enum KernelText {
+package enum KernelFile {
     /// Longest text that is read; of `/proc/stat` only the first line is of use.
     private static let bytesMax = 16_384
     private static let kibibyteShift = 10

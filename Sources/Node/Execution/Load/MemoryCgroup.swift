@@ -1,5 +1,5 @@
 /// A control group that may bound this process's memory, of version 2 or 1 (cgroups(7)).
-struct MemoryGroup: Hashable, Sendable {
+struct MemoryCgroup: Hashable, Sendable {
     private static let mountPoint = "/sys/fs/cgroup"
     static let controller = "memory"
     /// Deepest nesting that is looked at.
@@ -13,8 +13,8 @@ struct MemoryGroup: Hashable, Sendable {
     ///
     /// `text` is that of `/proc/self/cgroup`. In a container the path may be one of the machine outside; of its groups
     /// only the outermost is there then, which is the container's own.
-    static func around(cgroup text: String, controller: String = controller) -> [MemoryGroup] {
-        var unified: [MemoryGroup] = []
+    static func enclosing(cgroup text: String, controller: String = controller) -> [MemoryCgroup] {
+        var unified: [MemoryCgroup] = []
         for line in text.split(separator: "\n") {
             let fields = line.split(separator: ":", maxSplits: 2, omittingEmptySubsequences: false)
             guard fields.count == 3 else { continue }
@@ -30,15 +30,15 @@ struct MemoryGroup: Hashable, Sendable {
     }
 
     /// The group of a path and those around it, the innermost first.
-    static func around(path: String, isUnified: Bool) -> [MemoryGroup] {
+    static func enclosing(path: String, isUnified: Bool) -> [MemoryCgroup] {
         groups(below: isUnified ? mountPoint : mountPoint + "/" + controller, path: path[...], isUnified: isUnified)
     }
 
-    private static func groups(below root: String, path: Substring, isUnified: Bool) -> [MemoryGroup] {
+    private static func groups(below root: String, path: Substring, isUnified: Bool) -> [MemoryCgroup] {
         // `..` leads to what lies outside of the process's namespace.
         let names = path.split(separator: "/").filter { $0 != ".." }.prefix(depthMax)
         return (0...names.count).reversed().map { depth in
-            MemoryGroup(
+            MemoryCgroup(
                 directory: ([root] + names.prefix(depth).map(String.init)).joined(separator: "/"),
                 isUnified: isUnified)
         }
@@ -46,14 +46,14 @@ struct MemoryGroup: Hashable, Sendable {
 
     /// Bytes that its processes may have; nil without a limit.
     func limit(_ content: (String) -> String?) -> UInt64? {
-        content(directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")).flatMap { KernelText.number($0) }
+        content(directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")).flatMap { KernelFile.number($0) }
     }
 
     /// Bytes that its processes hold and the kernel cannot take back.
     func held(_ content: (String) -> String?) -> UInt64 {
         guard let text = content("\(directory)/memory.stat") else { return 0 }
         let names = isUnified ? ["anon", "shmem"] : ["total_rss", "total_shmem"]
-        return names.compactMap { KernelText.number(named: $0, in: text) }.reduce(0, +)
+        return names.compactMap { KernelFile.number(named: $0, in: text) }.reduce(0, +)
     }
 
     /// Bytes that its processes could still get; nil without a limit.
@@ -64,10 +64,10 @@ struct MemoryGroup: Hashable, Sendable {
         let (usageFile, pages) =
             isUnified ? ("memory.current", "inactive_file") : ("memory.usage_in_bytes", "total_inactive_file")
         guard let limit = limit(content),
-            let usage = content("\(directory)/\(usageFile)").flatMap({ KernelText.number($0) })
+            let usage = content("\(directory)/\(usageFile)").flatMap({ KernelFile.number($0) })
         else { return nil }
         let reclaimable =
-            content("\(directory)/memory.stat").flatMap { KernelText.number(named: pages, in: $0) } ?? 0
+            content("\(directory)/memory.stat").flatMap { KernelFile.number(named: pages, in: $0) } ?? 0
         let held = usage - min(usage, reclaimable)
         return limit - min(limit, held)
     }
@@ -85,12 +85,12 @@ package struct StepMemory: Sendable {
     /// `parent` is the control group of the node's steps; it need not exist yet. `content` gives the text of a file.
     /// Nil when the kernel says nothing.
     init?(below parent: String, isUnified: Bool, _ content: (String) -> String?) {
-        let groups = MemoryGroup.around(path: parent, isUnified: isUnified)
+        let groups = MemoryCgroup.enclosing(path: parent, isUnified: isUnified)
         let ours = groups.first?.held(content) ?? 0
-        let machine = content("/proc/meminfo").flatMap { KernelText.memoryAvailable(meminfo: $0) }
-        let rooms = groups.compactMap { group in group.limit(content).map { $0 - min($0, group.held(content)) } }
-        guard let room = (rooms + [machine].compactMap(\.self)).min() else { return nil }
+        let machine = content("/proc/meminfo").flatMap { KernelFile.memoryAvailable(meminfo: $0) }
+        let available = groups.compactMap { group in group.limit(content).map { $0 - min($0, group.held(content)) } }
+        guard let free = (available + [machine].compactMap(\.self)).min() else { return nil }
         heldBytes = Int64(clamping: ours)
-        totalBytes = Int64(clamping: room + ours)
+        totalBytes = Int64(clamping: free + ours)
     }
 }

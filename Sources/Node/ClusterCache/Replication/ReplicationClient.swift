@@ -10,11 +10,11 @@ internal import SwiftProtobuf
 internal import Synchronization
 
 /// Offers results to one node, one after the other: the asking side of "copies".
-package struct CopyCall: Sendable {
+package struct ReplicationClient: Sendable {
     /// A node that takes copies says so at once.
-    static let firstWordLimit = Duration.seconds(5)
+    static let firstResponseTimeout = Duration.seconds(5)
     /// For the layers of one result; a transfer that stalls ends sooner by its own limits.
-    static let resultLimit = Duration.seconds(600)
+    static let resultTimeout = Duration.seconds(600)
     /// Refusals in a row after which a node is taken to be full.
     private static let refusalsMax = 8
     /// Nodes that are offered one checkpoint: a later one may have the base image that the first one lacks.
@@ -25,7 +25,7 @@ package struct CopyCall: Sendable {
     private static let aliasRunsMax = 4_096
 
     let dialer: any PeerDialer
-    let taker: PeerID
+    let target: PeerID
 
     /// Replicates the results of a build to one other node; returns whether a node has stored all of them.
     package static func checkpoint(
@@ -40,13 +40,13 @@ package struct CopyCall: Sendable {
             return offer
         }
         // One order for the build, so that each batch stands on the layers of the one before.
-        let takers = dialer.peersInService.sorted {
+        let targets = dialer.peersInService.sorted {
             RendezvousHash.weight(of: $0, for: build) > RendezvousHash.weight(of: $1, for: build)
         }
-        for taker in takers.prefix(checkpointTargetsMax) {
+        for target in targets.prefix(checkpointTargetsMax) {
             let kept = Mutex(0)
-            try? await CopyCall(dialer: dialer, taker: taker).give(offers) { _, answer in
-                if answer.refusal.isEmpty { kept.withLock { $0 += 1 } }
+            try? await ReplicationClient(dialer: dialer, target: target).replicate(offers) { _, response in
+                if response.refusal.isEmpty { kept.withLock { $0 += 1 } }
             }
             if kept.withLock({ $0 }) == offers.count { return true }
         }
@@ -78,27 +78,27 @@ package struct CopyCall: Sendable {
     /// Tells the node's answer to each offer, by the offer's position.
     ///
     /// - Throws: when the node takes nothing more: it drains, is full or does not answer.
-    func give(
-        _ offers: [Peerbuild_Peer_V1_CopyOffer], answered: @Sendable (Int, Peerbuild_Peer_V1_CopyAnswer) async -> Void
+    func replicate(
+        _ offers: [Peerbuild_Peer_V1_CopyOffer], onResponse: @Sendable (Int, Peerbuild_Peer_V1_CopyAnswer) async -> Void
     ) async throws {
-        try await dialer.withStream(.copies, to: taker) { stream in
-            func answer(within timeout: Duration) async throws -> Peerbuild_Peer_V1_CopyAnswer {
-                let answer = try await stream.receive(Peerbuild_Peer_V1_CopyAnswer.self, timeout: timeout)
-                guard !answer.draining else { throw Closed(description: "it is draining") }
-                return answer
+        try await dialer.withStream(.copies, to: target) { stream in
+            func response(within timeout: Duration) async throws -> Peerbuild_Peer_V1_CopyAnswer {
+                let response = try await stream.receive(Peerbuild_Peer_V1_CopyAnswer.self, timeout: timeout)
+                guard !response.draining else { throw Refused(description: "it is draining") }
+                return response
             }
-            _ = try await answer(within: Self.firstWordLimit)
+            _ = try await response(within: Self.firstResponseTimeout)
             var refusals = 0
             for (index, offer) in offers.enumerated() {
                 try await stream.send(offer)
-                let answer = try await answer(within: Self.resultLimit)
-                await answered(index, answer)
-                refusals = answer.refusal.isEmpty ? 0 : refusals + 1
-                guard refusals < Self.refusalsMax else { throw Closed(description: answer.refusal) }
+                let response = try await response(within: Self.resultTimeout)
+                await onResponse(index, response)
+                refusals = response.refusal.isEmpty ? 0 : refusals + 1
+                guard refusals < Self.refusalsMax else { throw Refused(description: response.refusal) }
             }
             await stream.finish()
         }
     }
 
-    private struct Closed: Error, CustomStringConvertible { let description: String }
+    private struct Refused: Error, CustomStringConvertible { let description: String }
 }

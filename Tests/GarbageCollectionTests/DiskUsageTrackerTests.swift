@@ -1,0 +1,82 @@
+import Testing
+
+@testable import GarbageCollection
+
+struct DiskUsageTrackerTests {
+    private static let hardLimit = DiskHardLimit(bytesMax: 900, freeBytesMin: 100)
+
+    private static func gauge(total: Int64, free: Int64) -> DiskUsageTracker {
+        var gauge = DiskUsageTracker()
+        gauge.record(total: total, free: free)
+        return gauge
+    }
+
+    @Test func `new layers count when other programs free more space than they take`() {
+        var gauge = DiskUsageTracker()
+        gauge.record(layerBytes: 10)
+        gauge.record(layerBytes: 30)
+        gauge.beginScan()
+        gauge.record(layerBytes: 35)
+        gauge.record(layerBytes: 5)
+        gauge.record(total: 100, free: 1_000)
+        gauge.record(layerBytes: 45)
+        #expect([5_000, 990, 900].map(gauge.total) == [145, 145, 200])
+    }
+
+    @Test func `what the disk has lost since the account counts as the node's own`() {
+        let gauge = Self.gauge(total: 600, free: 1_000)
+        #expect(!gauge.needsCollection(for: 0, free: 700, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsCollection(for: 1, free: 700, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsCollection(for: 0, free: 699, below: Self.hardLimit, now: 0))
+        // What others have freed is no room for this node's cache.
+        #expect(gauge.needsCollection(for: 301, free: 5_000, below: Self.hardLimit, now: 0))
+    }
+
+    @Test func `before the first account work waits for one only if the disk is full`() {
+        let gauge = DiskUsageTracker()
+        #expect(!gauge.needsCollection(for: 100, free: 200, below: Self.hardLimit, now: 0))
+        #expect(gauge.needsCollection(for: 101, free: 200, below: Self.hardLimit, now: 0))
+        #expect(gauge.total(whenFree: 0) == nil)
+    }
+
+    @Test func `a collection that made too little room is repeated ever later, until there is work again`() {
+        var gauge = Self.gauge(total: 950, free: 50)
+        var now: Int64 = 5
+        func pause(at now: Int64) -> Int64? {
+            [DiskUsageTracker.patience, 2 * DiskUsageTracker.patience, 4 * DiskUsageTracker.patience].first { pause in
+                gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + pause)
+                    && !gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + pause - 1)
+            }
+        }
+        for factor in [Int64(1), 2, 4] {
+            gauge.collected(since: now, at: now, hasSpace: false)
+            #expect(pause(at: now) == factor * DiskUsageTracker.patience)
+            now += factor * DiskUsageTracker.patience
+        }
+        gauge.recordActivity()
+        #expect(pause(at: now - 4 * DiskUsageTracker.patience) == DiskUsageTracker.patience)
+        for _ in 0..<20 { gauge.collected(since: now, at: now, hasSpace: false) }
+        #expect(gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + DiskUsageTracker.backoffMax))
+        gauge.collected(since: now, at: now, hasSpace: true)
+        #expect(gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now))
+    }
+
+    @Test func `a store that takes long to read is read more rarely`() {
+        var gauge = DiskUsageTracker()
+        gauge.collected(since: 0, at: DiskUsageTracker.period, hasSpace: true)
+        gauge.recordActivity()
+        #expect(!gauge.isDue(at: 20 * DiskUsageTracker.period))
+        #expect(gauge.isDue(at: 21 * DiskUsageTracker.period))
+    }
+
+    @Test func `policies are followed a minute after the last time if there was work, else after an hour`() {
+        var gauge = DiskUsageTracker()
+        #expect(gauge.isDue(at: 0))
+        gauge.collected(since: 0, at: 0, hasSpace: true)
+        #expect(!gauge.isDue(at: DiskUsageTracker.period))
+        #expect(gauge.isDue(at: DiskUsageTracker.idleInterval))
+        gauge.recordActivity()
+        #expect(!gauge.isDue(at: DiskUsageTracker.period - 1))
+        #expect(gauge.isDue(at: DiskUsageTracker.period))
+    }
+}
