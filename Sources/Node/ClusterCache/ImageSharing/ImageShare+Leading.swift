@@ -203,7 +203,7 @@ extension ImageShare {
             case .credentialsRequest(let host):
                 requests += 1
                 guard requests <= Self.credentialsRequestsMax else { throw ShareError.malformed("too many questions for logins") }
-                let login = hasClusterKey ? try await source.credentials.login(forHost: host) : nil
+                let login = hasClusterKey ? try await source.credentials.credentials(forHost: host) : nil
                 try await stream.send(ShareMessage.login(login).proto)
             case .tokenRequest(let request):
                 requests += 1
@@ -225,5 +225,5 @@ extension ImageShare {
 }
 
 extension ContentStoreError {
-    fileprivate var isWrongContent: Bool { if case .wrongContent = self { true } else { false } }
+    fileprivate var isWrongContent: Bool { if case .digestMismatch = self { true } else { false } }
 }

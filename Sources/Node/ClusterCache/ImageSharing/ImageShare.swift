@@ -58,7 +58,7 @@ package final class ImageShare: ImageSharing {
 
     func transfer(of blob: Digest) -> InFlightBlob? { transfers.withLock { $0[blob] } }
 
-    package func bring(_ blob: Descriptor, from source: SharedSource) async throws {
+    package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
         while !content.contains(blob.digest) {
             try Task.checkCancellation()
             // An owner on another machine would ask the registry on its own loopback.
@@ -93,7 +93,7 @@ package final class ImageShare: ImageSharing {
 
     var isBusy: Bool { transfers.withLock { $0.count >= Self.inFlightMax } }
 
-    package func peersResolution(of reference: Reference, to credentialsHashes: Set<CredentialsHash>) async -> RecentResolution? {
+    package func resolutionFromPeers(of reference: Reference, to credentialsHashes: Set<CredentialsHash>) async -> CachedResolution? {
         for member in dialer.livePeers {
             // Who hears a mark can try passwords on it.
             let request = ShareMessage.resolve(
@@ -103,7 +103,7 @@ package final class ImageShare: ImageSharing {
                 return try await next(on: stream, within: Self.holderTimeout)
             }
             guard case .resolution(let descriptor, let age) = response else { continue }
-            return RecentResolution(
+            return CachedResolution(
                 descriptor: descriptor, age: .seconds(Int64(age)), node: "node " + member.metadata.name)
         }
         return nil
