@@ -124,7 +124,7 @@ struct OutputRelay: Sendable {
         var reply = Peerbuild_Peer_V1_SessionReply()
         do { try await body() } catch { reply.error = "\(error)" }
         do {
-            try await stream.send([OutputMark.reply] + reply.serializedBytes())
+            try await stream.send([OutputFrameType.reply] + reply.serializedBytes())
             await stream.finish()
         } catch {
             // It has gone, and the export with it.
@@ -138,7 +138,7 @@ struct OutputRelay: Sendable {
         init(stream: any PeerStream) { self.stream = stream }
 
         func read() async throws -> [UInt8]? { try await stream.receive().map { Array($0.dropFirst()) } }
-        func write(_ bytes: [UInt8]) async throws { try await stream.send([OutputMark.packet] + bytes) }
+        func write(_ bytes: [UInt8]) async throws { try await stream.send([OutputFrameType.packet] + bytes) }
         func finishWriting() async {}
         func close() { stream.reset() }
     }
