@@ -30,7 +30,7 @@ struct SubmoduleAccessCheck: Sendable {
     /// - Throws: `CancellationError`; a repository that cannot be read is a finding.
     func run(on start: CommitLocation) async throws -> Outcome {
         do {
-            return try await withTimeLimit(Self.timeout) { try await follow(start) } ?? .unknown
+            return try await withTimeout(Self.timeout) { try await follow(start) } ?? .unknown
         } catch {
             try Task.checkCancellation()
             return .unknown

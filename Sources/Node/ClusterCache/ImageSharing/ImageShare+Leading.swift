@@ -218,7 +218,7 @@ extension ImageShare {
     }
 
     func next(on stream: any PeerStream, within timeout: Duration) async throws -> ShareMessage {
-        let bytes = try await withTimeLimit(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
+        let bytes = try await withTimeout(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
         guard let bytes else { throw ShareError.ended }
         return try ShareMessage(decoding: bytes)
     }

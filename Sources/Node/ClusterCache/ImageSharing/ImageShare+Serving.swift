@@ -56,7 +56,7 @@ extension ImageShare {
     /// Whether a flight can be followed within the limit.
     private func becomesFollowable(_ transfer: InFlightBlob) async -> Bool {
         do {
-            try await withTimeLimit(Self.followTimeout, orThrow: ShareError.stalled) {
+            try await withTimeout(Self.followTimeout, orThrow: ShareError.stalled) {
                 try await transfer.waitUntilFollowable()
             }
             return true

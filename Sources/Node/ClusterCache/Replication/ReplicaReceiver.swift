@@ -43,7 +43,7 @@ package struct ReplicaReceiver: Sendable {
             response.draining = cluster.isDraining
             try await stream.send(response)
             let late = PeerCallError.malformed("no result within \(Self.offerTimeout)")
-            let next = try await withTimeLimit(Self.offerTimeout, orThrow: late) { try await stream.receive() }
+            let next = try await withTimeout(Self.offerTimeout, orThrow: late) { try await stream.receive() }
             guard let next, !response.draining else { return await stream.finish() }
             response = try await receive(Peerbuild_Peer_V1_CopyOffer(serializedBytes: next), from: source)
         }

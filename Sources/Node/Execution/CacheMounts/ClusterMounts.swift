@@ -17,7 +17,7 @@ package import Worker
 ///
 /// Steps use plain directories. After a step its directory is saved as a snapshot; before a step, the snapshots of all
 /// other replicas with writes that the directory lacks are merged into it.
-package final class ClusterMounts: CacheMountKeeper {
+package final class ClusterMounts: CacheMountSynchronizer {
     /// After a directory has turned out to be too large for a snapshot, so much time passes before it is read again.
     static let retryDelay = Duration.seconds(300)
     /// Files whose digests stay in memory, of all mounts together; beyond it the other mounts are read anew.
@@ -43,7 +43,7 @@ package final class ClusterMounts: CacheMountKeeper {
     private let table: Mutex<Table>
 
     init(
-        _ shelf: CacheMountShelf, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
+        _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
         slots: Slots, claims: Claims, jobs: TaskRegistry, logger: Logger
     ) {
         self.settings = settings
@@ -202,10 +202,10 @@ package final class ClusterMounts: CacheMountKeeper {
     }
 
     /// Removes layers that were snapshots.
-    package func tidy() { layers.removeUnused() }
+    package func removeOrphanedSnapshots() { layers.removeUnused() }
 
     func cleanUpInBackground() async {
-        if layers.hasUnused { try? await BlockingThread.run { self.tidy() } }
+        if layers.hasUnused { try? await BlockingThread.run { self.removeOrphanedSnapshots() } }
     }
 
     // MARK: Snapshots
@@ -263,7 +263,7 @@ package final class ClusterMounts: CacheMountKeeper {
 
     /// Serves one stream of the service `mounts`; `isDraining` tells whether this node may leave.
     package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
-        let request = try await withTimeLimit(MountClient.idleTimeout) { try await MountClient.receive(on: stream) }
+        let request = try await withTimeout(MountClient.idleTimeout) { try await MountClient.receive(on: stream) }
         guard let bytes = request ?? nil else { throw PeerCallError.ended }
         let (key, message) = try MountMessage.decode(bytes)
         var refusal = ""
@@ -285,7 +285,7 @@ package final class ClusterMounts: CacheMountKeeper {
             }
             let found = snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held)
             try await stream.send(MountMessage.snapshot(found).encoded(about: key))
-            _ = try? await withTimeLimit(MountClient.workTimeout) { try await MountClient.receive(on: stream) }
+            _ = try? await withTimeout(MountClient.workTimeout) { try await MountClient.receive(on: stream) }
             return await stream.finish()
         case .verify(let layer):
             try await runWithKeepalive(on: stream, about: key) {
@@ -324,7 +324,7 @@ package final class ClusterMounts: CacheMountKeeper {
                 end.fulfil(true)
             } catch { end.fail(error) }
         }
-        while try await withTimeLimit(MountClient.idleTimeout / 10, { try await end.value }) == nil {
+        while try await withTimeout(MountClient.idleTimeout / 10, { try await end.value }) == nil {
             try await stream.send(MountMessage.working.encoded(about: key))
         }
     }

@@ -37,7 +37,7 @@ struct MountPreparation {
             try await mount.withExclusiveAccess {
                 isOver()
                 try await update.restoreIfNeeded()
-                if !mount.directory.isThere {
+                if !mount.directory.exists {
                     try await create()
                     if isExchanged, use.hasInitialContent { _ = try? await mounts.saveLocked(mount, isInitial: true) }
                 }
@@ -169,14 +169,14 @@ struct MountSync {
 
     /// Restores the directory from its snapshot if it needs that; the caller has the mount's turn.
     func restoreIfNeeded() async throws {
-        guard mount.state.needsRestore || !mount.directory.isThere else { return }
+        guard mount.state.needsRestore || !mount.directory.exists else { return }
         do { try await snapshotter.restore(mount) } catch {
             try Task.checkCancellation()
             await mounts.verifySnapshot(of: mount)
             if mount.state.snapshot != nil { throw error }
         }
         // Nothing is left of what steps may have written to a directory that is gone.
-        if !mount.directory.isThere { mount.change { $0.saved = $0.ended } }
+        if !mount.directory.exists { mount.change { $0.saved = $0.ended } }
     }
 
     /// False if the holder has nothing more.
@@ -208,7 +208,7 @@ struct MountSync {
             guard !mount.state.vector.covers(snapshot.vector) else { return }
             try await restoreIfNeeded()
             let state = mount.state
-            let isSaved = state.snapshot == nil ? !mount.directory.isThere : !state.hasUnsavedWrites && state.users == 0
+            let isSaved = state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.users == 0
             let inodes = isSaved ? [] : try await mounts.saveLocked(mount)
             try await snapshotter.merge(
                 snapshot.layer, from: [holder], into: mount, guarded: ContinuousClock.now < lockDeadline ? inodes : [])
