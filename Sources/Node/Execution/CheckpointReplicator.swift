@@ -41,7 +41,7 @@ package final class CheckpointReplicator: Sendable {
         begin(results.withLock { $0.placed() })
         defer { begin(results.withLock { $0.ended(making: made) }) }
         if let (end, until) = last.withLock({ $0 }), end.outcome == nil, until > .now {
-            _ = try await withTimeLimit(until - .now) { try await end.value }
+            _ = try await withTimeout(until - .now) { try await end.value }
         }
         let outcome = try await step()
         usedMounts.withLock { $0.formUnion(mountIDs) }
@@ -62,10 +62,10 @@ package final class CheckpointReplicator: Sendable {
     /// Whether a node keeps all of the batch now.
     private func give(_ batch: CheckpointPolicy.Batch) async -> Bool {
         // A result that outlived its writes to a cache mount would keep its step from writing them again.
-        let giver = MountGiver(mounts)
-        await giver.pass(only: usedMounts.withLock(\.self))
-        guard await giver.left == 0 else { return false }
-        return await CopyCall.checkpoint(
+        let giver = MountReplicator(mounts)
+        await giver.runPass(only: usedMounts.withLock(\.self))
+        guard await giver.remaining == 0 else { return false }
+        return await ReplicationClient.checkpoint(
             batch.keys, of: build, bytesMax: batch.bytesMax, from: store, dialer: executor.dialer)
     }
 }

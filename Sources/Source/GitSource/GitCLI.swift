@@ -60,11 +60,11 @@ struct GitCLI: Sendable {
         /// The action for error messages, such as `fetch remote`.
         var action: String
         var remote: GitRemote
-        var limits: WatchedProgram.Limits
+        var limits: SupervisedProgram.Limits
 
         private init(_ action: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
             (self.action, self.remote) = (action, remote)
-            limits = .init(total: timeout, silence: idleTimeout, outputBytesMax: 8 << 20)
+            limits = .init(timeout: timeout, idleTimeout: idleTimeout, outputBytesMax: 8 << 20)
         }
 
         /// Work in a local repository.
@@ -95,7 +95,7 @@ struct GitCLI: Sendable {
     /// Runs another program with the same environment and timeouts; `command` starts with its path.
     @discardableResult
     func runTool(_ command: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
-        let program = WatchedProgram(
+        let program = SupervisedProgram(
             // A fixed umask gives files the same modes on every node.
             command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
             environment: variables(for: work.remote), directory: directory, limits: work.limits)
@@ -118,13 +118,13 @@ struct GitCLI: Sendable {
             throw GitError.failed(
                 action: work.action, remote: work.remote.shownURL, stderr: work.remote.masked(GitOutputParser.errorOutput(stderr)))
         case .cancelled: throw CancellationError()
-        case .late, .silent:
-            let limit = end == .late ? work.limits.total : work.limits.silence
+        case .timedOut, .idleTimedOut:
+            let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
             throw GitError.stopped(
                 action: work.action, remote: work.remote.shownURL,
-                why: "git \(end == .late ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
+                why: "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
-        case .tooLong:
+        case .outputTooLarge:
             throw GitError.stopped(
                 action: work.action, remote: work.remote.shownURL,
                 why: "git printed more than \(work.limits.outputBytesMax >> 20) MiB")

@@ -31,7 +31,7 @@ struct SubmoduleAccessCheck: Sendable {
     /// An unreadable repository yields `.unknown`; only cancellation throws.
     func run(on start: CommitLocation) async throws -> Outcome {
         do {
-            return try await withTimeLimit(Self.timeout) { try await follow(start) } ?? .unknown
+            return try await withTimeout(Self.timeout) { try await follow(start) } ?? .unknown
         } catch {
             try Task.checkCancellation()
             return .unknown

@@ -1,19 +1,19 @@
-internal import Protos
 internal import GRPCCore
 internal import GRPCTransport
+internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Interfaces
+internal import Protos
 package import Telemetry
 
 /// The places where a server's builds show beside its log.
 package struct APITelemetry: Sendable {
     let node: String
-    let meters: Meters
+    let meters: MetricCounters
     let spans: SpanQueue?
 
     /// `node` is the node's name; `spans` is nil without a collector.
-    package init(node: String = "", meters: Meters = Meters(), spans: SpanQueue? = nil) {
+    package init(node: String = "", meters: MetricCounters = MetricCounters(), spans: SpanQueue? = nil) {
         self.node = node
         self.meters = meters
         self.spans = spans
@@ -90,7 +90,7 @@ struct BuildWatch: Sendable {
     }
 
     private func count(_ failure: RPCError?, _ steps: StepCounts?, _ duration: Duration) {
-        telemetry.meters.note { meters in
+        telemetry.meters.update { meters in
             if let code = failure?.code.rawValue {
                 meters.failed.add(duration)
                 meters.failures[Self.codes.indices.contains(code) ? Self.codes[code] : "Unknown", default: 0] += 1
@@ -137,5 +137,20 @@ struct BuildWatch: Sendable {
         facts["cached"] = steps.map { "\($0.cached)" }
         facts["error"] = failure.map { RecordedAttributes.withoutLogins($0.message) }
         return facts
+    }
+}
+
+/// OTLP's `TraceService`: clients hand their own spans to the node, which passes them on to its collector.
+struct TraceService: RegistrableRPCService {
+    let spans: SpanQueue
+
+    func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
+        router.registerHandler(
+            forMethod: MethodDescriptor(fullyQualifiedService: SpanQueue.grpcService, method: SpanQueue.grpcMethod),
+            deserializer: RawMessages(), serializer: RawMessages()
+        ) { [spans] request, _ in
+            spans.forward(try await ServerRequest(stream: request).message)
+            return StreamingServerResponse(single: ServerResponse<[UInt8]>(message: []))
+        }
     }
 }

@@ -34,9 +34,9 @@ final class Build: BuildHandle {
     let node: Coordinator
     private let keys: VertexKeys
     private let references = Mutex<[String: (graph: DefinitionGraph, definition: Pb_Definition)]>([:])
-    private let count = Mutex(0)
+    private let count = Atomic(0)
     private let onEnd: @Sendable (Build) async -> Void
-    private let isOver = Mutex(false)
+    private let isOver = Atomic(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
     /// Nil until somebody has begun to write it.
     private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
@@ -105,10 +105,7 @@ final class Build: BuildHandle {
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
         }
         progress.announce(graph)
-        let number = count.withLock { count in
-            count += 1
-            return count
-        }
+        let number = count.add(1, ordering: .relaxed).newValue
         let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
         references.withLock { $0[reference.id] = (graph, definition) }
         requests.note(reference: reference.id)
@@ -189,7 +186,7 @@ final class Build: BuildHandle {
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
                 let (_, moved) = try await CoordinatorDiskFull.explaining("its result", at: node.snapshots.root) {
-                    try await TransferTally.counting {
+                    try await TransferStats.counting {
                         try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }
                 }
@@ -236,7 +233,7 @@ final class Build: BuildHandle {
     ) async throws -> Value {
         let held = LayerPins(node.snapshots)
         defer { held.release() }
-        return try await DamagedData.retrying { _ in
+        return try await CorruptDataError.retrying { _ in
             let chain = try await localTree(of: reference, in: held)
             return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
         }
@@ -303,11 +300,11 @@ final class Build: BuildHandle {
     }
 
     /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
-    private func recordProvenance(of result: BuildResult, at node: Coordinator) async {
+    private func startHistoryProvenance(of result: BuildResult) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
-            let write = try? await withTimeLimit(
+            let write = try? await withTimeout(
                 Self.recordPatience, orThrow: CancellationError(),
-                { try await ProvenanceWriter(build: self, node: node).recorded(of: result) })
+                { try await ProvenanceWriter(build: self, node: self.node).recorded(of: result) })
         else { return }
         let written = Promise<[String: RecordedStatement]>()
         provenance.withLock { $0 = written }
@@ -325,7 +322,8 @@ final class Build: BuildHandle {
     ) async throws -> BuildResult {
         try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
             try await self.untilStopped { [node] in
-                try await FrontendRun(build: self, node: node).run(name, attributes: attributes, inputs: inputs)
+                try await FrontendRun(build: self, restrictions: node.frontends, platforms: node.platforms)
+                    .run(name, attributes: attributes, inputs: inputs)
             }
         }
     }
@@ -348,10 +346,10 @@ final class Build: BuildHandle {
         do {
             let response = try await untilStopped { [node, keys] in
                 let caches = try CacheExports(build: self, node: node, keys: keys)
-                let scanned = try await SBOMScan(build: self, node: node)
+                let scanned = try await SBOMScan(build: self, platform: node.platforms.first ?? .host)
                     .added(to: result, attributes: self.request.attributes)
                 let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
-                async let recorded: Void = self.recordProvenance(of: result, at: node)
+                async let recorded: Void = self.startHistoryProvenance(of: result)
                 let cached = try await caches.run(result)
                 await recorded
                 return response.merging(cached) { own, _ in own }
@@ -417,7 +415,7 @@ final class Build: BuildHandle {
     /// Throws `DamagedData` if a tree is no longer the result of its reference, as after a revocation.
     func checkCurrent(_ trees: [Tree]) async throws {
         for known in trees {
-            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw DamagedData() }
+            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
         }
     }
 
@@ -443,11 +441,7 @@ final class Build: BuildHandle {
     }
 
     private func end(failure: String? = nil) async {
-        let isFirst = isOver.withLock { over in
-            defer { over = true }
-            return !over
-        }
-        guard isFirst else { return }
+        guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
         await containers.end()
         failures.end()
         await closeStory(failure: failure)

@@ -38,7 +38,7 @@ struct Export: Sendable {
             // The previous exporter may have found corrupt data and rebuilt the result.
             if index > 0 { trees = try await build.trees(of: result) }
             // Transfers made while solving the trees are counted with their steps.
-            let (keys, moved) = try await TransferTally.counting { [trees] in
+            let (keys, moved) = try await TransferStats.counting { [trees] in
                 try await export(exporter, index: index, trees, result)
             }
             build.progress.addExport(moved)
@@ -52,9 +52,7 @@ struct Export: Sendable {
     /// Asks the client's session for additional exporters, now that it can inspect the result.
     private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
-        return try await session().findExporters(metadata: result.metadata, references: references).map {
-            ExporterRequest(type: ExporterType($0.type), attributes: $0.attributes)
-        }
+        return try await session().findExporters(metadata: result.metadata, references: references)
     }
 
     private func export(
@@ -73,13 +71,11 @@ struct Export: Sendable {
             for warning in exporter.warnings(for: attributes, metadata: result.metadata, besideImage: besideImage) {
                 await build.warn(BuildWarning(vertex: vertex, short: warning))
             }
-            let progress: OperationContext.Progress = { [progress = build.progress] status in
-                progress.status(of: vertex, status)
-            }
-            return try await DamagedData.retrying { isRetry in
+            let progress = build.progress.reporter(for: vertex)
+            return try await CorruptDataError.retrying { isRetry in
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
-                trees = try await StatementReader(build: build, node: node).add(result, to: trees)
+                trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
                 let request = ExportRunner.Request(
                     build: build.request.identity, exporter: exporter, index: index,
                     items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
@@ -219,8 +215,9 @@ struct Export: Sendable {
     private func checkCompatibility(of exporters: [ExporterRequest]) throws(BuildError) {
         let version = build.request.compatibility
         try version.check(exporters)
+        let hasGitSource = { (graph: DefinitionGraph) in graph.vertices.contains { $0.source?.isGit == true } }
         // That release made the files of git repositories world-writable.
-        guard version == .release0_13, build.graphs.values.contains(where: \.hasRepositories) else { return }
+        guard version == .release0_13, build.graphs.values.contains(where: hasGitSource) else { return }
         build.progress.warn(
             "reading the compatibility-version",
             "files of git repositories have mode 0644, not 0666 as with compatibility-version \(version.rawValue); "
@@ -236,10 +233,3 @@ struct Export: Sendable {
     }
 }
 
-extension DefinitionGraph {
-    fileprivate var hasRepositories: Bool {
-        vertices.contains { vertex in
-            if case .source(let source) = vertex.operation.op { source.identifier.hasPrefix("git://") } else { false }
-        }
-    }
-}

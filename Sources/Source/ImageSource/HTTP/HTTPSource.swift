@@ -127,7 +127,7 @@ package final class HTTPSource: Sendable {
             try cache.store(entry, for: key)
             if entry.isPublic == true { try cache.store(entry, for: HTTPSourceCache.requestKey(url, attributes)) }
             return entry
-        } catch let failure as HTTPFailure {
+        } catch let failure as HTTPError {
             throw HTTPSourceError.unreachable(url, failure.description)
         }
     }
@@ -185,10 +185,10 @@ package final class HTTPSource: Sendable {
         var request = request
         request.method = "HEAD"
         request.set("If-None-Match", etag)
-        let response: HTTPAnswer
+        let response: HTTPResponse
         do {
             response = try await client.send(request)
-        } catch let failure as HTTPFailure where failure.retryReason != nil && failure.retryReason != .unknownHost {
+        } catch let failure as HTTPError where failure.retryReason != nil && failure.retryReason != .unknownHost {
             return false
         }
         guard let current = response.header("ETag") else { return response.status == 304 }
@@ -215,7 +215,7 @@ package final class HTTPSource: Sendable {
                 let response = try await client.send(request)
                 if try await backoff.wait(after: response.retryReason, text: text, notice: notice) { continue }
                 return try await store(response, to: request, known: known, context: context)
-            } catch let failure as HTTPFailure {
+            } catch let failure as HTTPError {
                 guard try await backoff.wait(after: failure.retryReason, text: text, notice: notice) else {
                     throw failure
                 }
@@ -224,7 +224,7 @@ package final class HTTPSource: Sendable {
     }
 
     private func store(
-        _ response: HTTPAnswer, to request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+        _ response: HTTPResponse, to request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
     ) async throws -> HTTPSourceCache.Entry {
         if response.status == 304, let known { return known }
         guard (200..<300).contains(response.status) else {
