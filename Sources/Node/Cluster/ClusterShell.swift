@@ -233,7 +233,7 @@ package actor ClusterShell: PeerDialer {
     func enqueue(_ item: Event) {
         guard case .dropped = eventFeed.yield(item) else { return }
         eventsDropped += 1
-        log(.overload, .error, "this node is overloaded and dropped gossip")
+        log(.overload, .error, "this node is overloaded and dropped gossip events")
     }
 
     // MARK: Log
@@ -266,14 +266,14 @@ package actor ClusterShell: PeerDialer {
 
     private func logClockJump(_ step: Duration) {
         let seconds = (step.inSeconds * 10).rounded() / 10
-        log(.clock, .warning, "the wall clock was set by \(seconds) s; gossip uses the monotonic clock")
+        log(.clock, .warning, "the wall clock jumped by \(seconds) s; gossip uses the monotonic clock")
     }
 
     private func log(_ notice: GossipNotice) {
         switch notice {
         case .seedUnreachable(let address):
             if case .handshakeFailed(_, WireError.selfDialed) = links.assumeIsolated({ $0.dialFailure(at: address) }) {
-                return log(.ownSeed(address), .info, "seed \(address) led to this node itself; retrying")
+                return log(.ownSeed(address), .info, "seed \(address) resolves to this node itself; retrying")
             }
             let refusal = refusal(by: address)
             let silence = "seed \(address) does not answer; check that a node runs there with that --bind"
@@ -287,7 +287,7 @@ package actor ClusterShell: PeerDialer {
         case .identityRelinquished(let address):
             hasRelinquishedIdentity = true
             let text =
-                "\(address) had this node's identity first: this node is a copy and takes no part; give it a new root"
+                "\(address) had this node's identity first: this node is a copy and has stopped gossiping; give it a new root"
             activeWarnings[.identity] = text
             log(.givenUp, .error, text)
         case .eventLoopStalled(let duration):

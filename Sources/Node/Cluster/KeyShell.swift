@@ -158,7 +158,7 @@ package actor KeyShell {
         logger.notice(
             "the cluster keys changed: \(describe(cause))",
             metadata: [
-                "seals": "\(ring.entries[0].fingerprint)", "inService": "\(ring.installed.count)",
+                "primary": "\(ring.entries[0].fingerprint)", "installed": "\(ring.installed.count)",
                 "retired": "\(ring.entries.count - ring.installed.count)",
             ])
         if applying == nil { applying = Task { await applyRing() } }
@@ -175,7 +175,7 @@ package actor KeyShell {
     private func describe(_ cause: Rotation.Cause) -> String {
         switch cause {
         case .gracePeriodEnded: "a retired key expired"
-        case .ordered(let step): "an operator's \(step.rawValue)"
+        case .ordered(let step): "an operator's \(step.rawValue) command"
         case .learned(let peer): peer.map { "node \(cluster.name(of: $0)) had newer keys" } ?? "a peer had newer keys"
         }
     }
@@ -189,7 +189,7 @@ package actor KeyShell {
             do {
                 try await links.replaceKeys(fresh)
             } catch {
-                logger.error("the links cannot use the key ring", metadata: ["error": "\(error)"])
+                logger.error("cannot apply the key ring to the peer links", metadata: ["error": "\(error)"])
             }
             if fresh.mapKey != before.mapKey { await mapKeyChanged(fresh.mapKey) }
             await loadChanged()
@@ -201,13 +201,13 @@ package actor KeyShell {
         let links = links
         do {
             let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
-            let answer = try await withTimeLimit(Self.exchangeTimeout, orThrow: timedOut) {
+            let answer = try await withTimeout(Self.exchangeTimeout, orThrow: timedOut) {
                 try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
                     .exchange(exchange.message)
             }
             handle(.exchangeAnswered(number: exchange.number, try ClusterKeyRing(decoding: answer)))
         } catch {
-            logger.debug("key rings were not exchanged", metadata: ["peer": "\(exchange.peer)", "error": "\(error)"])
+            logger.debug("a key ring exchange failed", metadata: ["peer": "\(exchange.peer)", "error": "\(error)"])
             let wasReached = if case WireError.handshakeFailed = error { true } else { false }
             handle(.exchangeFailed(number: exchange.number, wasReached: wasReached))
         }

@@ -12,7 +12,7 @@ extension Node {
     package var isJoining: Bool { joinDeadline.withLock { $0.map { .now < $0 } ?? false } }
 
     /// Counts since the start.
-    package var meters: Meters { executing.counters.meters }
+    package var meters: MetricCounters { executing.counters.meters }
 
     /// Counts since the start: corrupt items by kind, results revoked because of them, and bytes read by the scrub.
     package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
@@ -27,7 +27,7 @@ extension Node {
     /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
     package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
         guard let (free, total) = FileSystem.space(at: settings.root) else { return nil }
-        let ceiling = settings.disk.ceiling(on: total, share: total).bytesMax ?? total
+        let ceiling = settings.disk.hardLimit(on: total, share: total).bytesMax ?? total
         let policies = settings.disk.policies(on: total).filter { $0.filters.isEmpty && $0.keepDuration == 0 }.map(
             \.bytesMax
         ).filter { $0 > 0 }

@@ -49,7 +49,7 @@ struct PeerParts: Sendable {
         let origin = ContinuousClock.now
         snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
         seeds = SeedResolver(seeds: settings.cluster.join, links: links, logger: logger)
-        toldAddresses = MachineNetwork.addressesForOthers()
+        toldAddresses = HostNetwork.routableAddresses()
         var gossip = GossipConfiguration()
         gossip.packetLimit = settings.cluster.packetLimit
         if !settings.cluster.join.isEmpty { gossip.seedTimeout = settings.cluster.seedTimeout }
@@ -115,7 +115,7 @@ struct PeerParts: Sendable {
             platforms: settings.worker.platforms.map(\.description), labels: settings.worker.labels, version: settings.process.version,
             slots: UInt16(clamping: settings.worker.slots))
         metadata.capabilities = settings.configuredCapabilities.union(
-            LocalCapabilities.detect(DeviceListing(settings.devices)))
+            LocalCapabilities.detect(CDIDeviceCache(settings.devices)))
         return metadata
     }
 

@@ -88,7 +88,7 @@ package final class ClusterHistory: BuildHistory {
             try? await BlockingThread.runPooled { [store] in store.secure(entry) }
             if !isReplicated { await replicateWithRetries(entry) }
         }
-        _ = try? await withTimeLimit(Self.replicationWaitTimeout) { try await tried.value }
+        _ = try? await withTimeout(Self.replicationWaitTimeout) { try await tried.value }
     }
 
     private func replicateWithRetries(_ entry: HistoryEntry) async {
@@ -115,7 +115,7 @@ package final class ClusterHistory: BuildHistory {
                 return true
             } catch {
                 logger.debug(
-                    "a node did not take the copy of a build record",
+                    "cannot replicate a build record",
                     metadata: ["node": "\(peers.dialer.name(of: peer))", "error": "\(error)"])
             }
         }

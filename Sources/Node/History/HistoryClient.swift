@@ -177,7 +177,7 @@ struct HistoryClient: Sendable {
                         return (member.id, answer)
                     } catch {
                         logger.debug(
-                            "a node tells nothing of its builds",
+                            "a history call to a peer failed",
                             metadata: ["node": "\(dialer.name(of: member.id))", "error": "\(error)"])
                         return nil
                     }

@@ -77,7 +77,7 @@ package struct HistoryServer: Sendable {
 
     private func next(on stream: any PeerStream) async throws -> [UInt8] {
         let silent = PeerCallError.idle(Self.idleTimeout)
-        let message = try await withTimeLimit(Self.idleTimeout, orThrow: silent) { try await stream.receive() }
+        let message = try await withTimeout(Self.idleTimeout, orThrow: silent) { try await stream.receive() }
         guard let message else { throw PeerCallError.ended }
         return message
     }
@@ -87,7 +87,7 @@ package struct HistoryServer: Sendable {
         guard entry.completed != nil, !entry.isDeleted,
             entry.blobs.allSatisfy({ $0.size <= HistoryClient.replicaBytesMax }),
             (0...HistoryClient.replicaBytesMax).contains(bytes)
-        else { throw PeerCallError.malformed("a build record of \(bytes) bytes that nobody copies") }
+        else { throw PeerCallError.malformed("a build record of \(bytes) bytes that is unfinished, deleted or too large") }
         guard try await receive(entry, from: stream) else { return }
         try await BlockingThread.runPooled { [store] in store.secure(entry) }
     }
@@ -104,7 +104,7 @@ package struct HistoryServer: Sendable {
             while writer.written < blob.size {
                 let piece = try await next(on: stream)
                 guard !piece.isEmpty, writer.written + Int64(piece.count) <= blob.size else {
-                    throw PeerCallError.malformed("a blob of another length")
+                    throw PeerCallError.malformed("a blob with a wrong length")
                 }
                 try writer.write(piece)
             }

@@ -35,7 +35,7 @@ package enum KeyCommandError: Error, Hashable, Sendable, CustomStringConvertible
     package var description: String {
         switch self {
         case .ring(let error): "\(error)"
-        case .busy: "this node is changing the keys already; wait for it, see `peerbuild keys list`"
+        case .busy: "this node is already changing the keys; wait until it has finished, see `peerbuild keys list`"
         case .notPropagated(let step, let members):
             "\(step.rawValue): these members do not show the new key set yet: \(members.joined(separator: ", ")). "
                 + "Nothing is lost: they get it when they answer again. Check them with `peerbuild status`, "
@@ -44,7 +44,7 @@ package enum KeyCommandError: Error, Hashable, Sendable, CustomStringConvertible
             "another command chose key \(key) for encryption during this rotation; nothing was removed. "
                 + "See `peerbuild keys list`, then repeat the command"
         case .notPersisted:
-            "the key ring could not be written below the node's root; nothing was changed, see the node's log"
+            "the key ring could not be written to the node's root directory; nothing was changed, see the node's log"
         }
     }
 }

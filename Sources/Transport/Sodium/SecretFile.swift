@@ -13,7 +13,7 @@ package enum SecretFile {
         guard mode & 0o077 == 0 else { throw .permissions(path: path, mode: mode) }
         guard status.st_size <= bytesMax else {
             throw .malformed(
-                what: "\(status.st_size) bytes long", place: path, remedy: "it may have \(bytesMax) at most")
+                what: "\(status.st_size) bytes long", place: path, remedy: "the maximum is \(bytesMax) bytes")
         }
         var content = [UInt8](repeating: 0, count: bytesMax + 1)
         var filled = 0
@@ -27,7 +27,7 @@ package enum SecretFile {
             filled += got
         }
         guard filled <= bytesMax else {
-            throw .malformed(what: "too long", place: path, remedy: "it may have \(bytesMax) bytes at most")
+            throw .malformed(what: "too long", place: path, remedy: "the maximum is \(bytesMax) bytes")
         }
         return Array(content[..<filled])
     }

@@ -9,7 +9,7 @@ internal import Wire
 /// Drives the cache map: records and datagrams of gossip, streams and a timer in, effects out.
 package actor CacheMapShell {
     /// What this node says when it is asked for exact keys.
-    package typealias QueryHandler = @Sendable (HoldingQuery) async -> HaveAnswer
+    package typealias QueryHandler = @Sendable (HaveQuery) async -> HaveResponse
 
     /// Makes the exchange of this node: from the map key, the epoch, the cluster's size and where the last run stood.
     package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
@@ -168,7 +168,7 @@ package actor CacheMapShell {
         for (peer, boot) in live.sorted(by: { $0.key < $1.key }) {
             handle(.member(peer, isLive: true, bootID: boot, clusterSize: clusterSize))
         }
-        logger.notice("the cache map is rebuilt with the cluster's map key")
+        logger.notice("rebuilt the cache map with the cluster's map key")
         await loadChanged()
     }
 
@@ -235,7 +235,7 @@ package actor CacheMapShell {
 
     private func expireQueries() { perform(queries.expire(at: now)) }
 
-    private func answer(_ request: HoldingQuery, to peer: PeerID) {
+    private func answer(_ request: HaveQuery, to peer: PeerID) {
         guard let queryHandler else { return }
         jobs.start {
             let answer = await queryHandler(request)
@@ -243,7 +243,7 @@ package actor CacheMapShell {
         }
     }
 
-    private func send(_ answer: HaveAnswer, to peer: PeerID) {
+    private func send(_ answer: HaveResponse, to peer: PeerID) {
         outgoingFeed.yield(.direct(DigestMessage.haveAnswer(answer).encoded(), peer))
     }
 
@@ -270,7 +270,7 @@ package actor CacheMapShell {
         }
     }
 
-    private func log(_ notice: MapNotice) {
+    private func log(_ notice: MapWarning) {
         func log(_ level: Logger.Level, _ text: String, _ metadata: Logger.Metadata) {
             warnings.log(text, to: logger, level, text, metadata)
         }
@@ -296,7 +296,7 @@ package actor CacheMapShell {
                 while let part = try await stream.receive() { await self.fetched(id, part) }
             }
         } catch {
-            logger.debug("a cache digest could not be fetched", metadata: ["from": "\(peer)", "error": "\(error)"])
+            logger.debug("cannot fetch a cache digest", metadata: ["from": "\(peer)", "error": "\(error)"])
         }
         handle(.fetchEnded(id))
     }

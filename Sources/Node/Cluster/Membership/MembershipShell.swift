@@ -148,7 +148,7 @@ package actor MembershipShell {
         case .bootIDNeeded(let above):
             dependencies.start {
                 await self.advanceBootID(
-                    above: above, "this node takes its place back from a copy of its root directory")
+                    above: above, "this node reclaims its identity from a copy of its root directory")
             }
         case .leaveFinished:
             hasLeft = true
@@ -166,7 +166,7 @@ package actor MembershipShell {
         do {
             if try links.assumeIsolated({ try $0.sendDatagram(bytes, to: address) }) { return }
         } catch {
-            logger.debug("a datagram was not sent", metadata: ["to": "\(address)", "error": "\(error)"])
+            logger.debug("cannot send a datagram", metadata: ["to": "\(address)", "error": "\(error)"])
         }
         // Not from inside the event whose effects are being carried out.
         dependencies.start { await self.handle(.sendFailed(to: address)) }
@@ -201,7 +201,7 @@ package actor MembershipShell {
             do {
                 return resume(under: try dependencies.advanceBootID(above), reason)
             } catch {
-                logger.error("cannot take a higher boot number", metadata: ["error": "\(error)"])
+                logger.error("cannot store a higher boot ID; retrying", metadata: ["error": "\(error)"])
             }
             do {
                 try await Task.sleep(for: Self.bootIDRetryDelay)
@@ -269,7 +269,7 @@ package actor MembershipShell {
             await self.advanceBootID(
                 above: bootID,
                 "the wall clock is \(seconds) s ahead of this machine's running time, as after a restored snapshot: "
-                    + "this node takes a new boot number")
+                    + "this node switches to a new boot ID")
         }
     }
 
@@ -282,10 +282,10 @@ package actor MembershipShell {
             // A seed may be a load balancer, which leads each new connection to another node.
             if peer == nil { await links.redialNext(address) }
             let stream = try await links.open(PeerService.gossip.name, to: address, expecting: peer)
-            let answer = try await withTimeLimit(Self.exchangeTimeout) { try await stream.exchange(message) }
+            let answer = try await withTimeout(Self.exchangeTimeout) { try await stream.exchange(message) }
             handle(answer.map { .exchangeAnswered(id, $0) } ?? .exchangeFailed(id))
         } catch {
-            logger.debug("an exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])
+            logger.debug("a state exchange with a member failed", metadata: ["address": "\(address)", "error": "\(error)"])
             handle(.exchangeFailed(id))
         }
     }

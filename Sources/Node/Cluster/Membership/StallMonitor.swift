@@ -70,7 +70,7 @@ package actor StallMonitor {
         if isNew { await cluster.changeStalls { $0.peers.insert(peer) } }
         await links.resetLinks(to: peer, reason: Self.resetReason)
         guard isNew else { return }
-        logger.warning("transfers with node \(cluster.name(of: peer)) stall, and it is avoided; \(Self.remedy)")
+        logger.warning("transfers with node \(cluster.name(of: peer)) stall, so this node avoids it; \(Self.remedy)")
         await checkOwnSide(after: peer)
     }
 
@@ -123,7 +123,7 @@ package actor StallMonitor {
         }
         guard !Task.isCancelled else { return }
         await cluster.changeStalls { $0.isLocal = true }
-        logger.warning("transfers of this node stall, and it works alone; \(Self.remedy)")
+        logger.warning("transfers of this node stall, so it builds without its peers; \(Self.remedy)")
     }
 
     // MARK: Recovery
@@ -165,7 +165,7 @@ package actor StallMonitor {
     ///
     /// Peers send echoes only after a stall, so a failed one may be this node's fault.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async {
-        let passed = try? await withTimeLimit(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
+        let passed = try? await withTimeout(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
         guard passed != true else { return await stream.finish() }
         stream.reset()
         if cluster.isLive(peer) { await checkOwnSide(after: peer) }

@@ -32,7 +32,7 @@ package struct PeerClient: Sendable {
             $0.leaseOwner = BuildScope.current?.build ?? ""
         }
         let answer: Peerbuild_Peer_V1_HaveResponse = try await dialer.call(.have, at: peer, request)
-        guard answer.records.count == keys.count else { throw PeerCallError.malformed("an answer of another length") }
+        guard answer.records.count == keys.count else { throw PeerCallError.malformed("a wrong number of records") }
         return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
     }
 

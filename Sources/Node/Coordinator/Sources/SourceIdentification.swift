@@ -38,7 +38,7 @@ struct SourceIdentification: Sendable {
     func identify(
         _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
     ) async throws -> Identity {
-        guard case .source(let source) = vertex.operation.op else {
+        guard let source = vertex.source else {
             throw VertexFailure("invalid LLB: op \(vertex.digest) is no source")
         }
         let parts = source.identifier.split(separator: "://", maxSplits: 1, omittingEmptySubsequences: false)
@@ -97,7 +97,7 @@ struct SourceIdentification: Sendable {
         }
         // The last word has the sum: who reads slowly may not get those before it.
         progress(ProgressStatus(label, action: "transferring", current: received.withLock { $0 }, isDone: true))
-        records.noteUse(of: chain, .localSource, "local source for \(name)")
+        records.recordUse(of: chain, .localSource, "local source for \(name)")
         return try contentIdentity(of: chain, kind: "local")
     }
 
@@ -109,16 +109,16 @@ struct SourceIdentification: Sendable {
         for reader: SourceReader, _ progress: @escaping OperationContext.Progress,
         _ make: () async throws -> LayerChain
     ) async throws -> LayerChain {
-        await disk.makeRoom()
+        await disk.reclaimSpace()
         for _ in 0..<Self.findingsMax {
-            let chain = try await disk.makingRoom(progress, for: make)
+            let chain = try await disk.retryingOnDiskFull(progress, for: make)
             guard reader.held.hold(chain.layers.map(\.id)) else { continue }
             do {
                 _ = try await contents.integrity.checking {
                     try chain.layers.map { try contents.snapshots.manifest(of: $0.id) }
                 }
                 return chain
-            } catch is DamagedData { continue }
+            } catch is CorruptDataError { continue }
         }
         throw VertexFailure(
             "what was read of the source was removed from this node \(Self.findingsMax) times; try again")
@@ -183,7 +183,7 @@ struct SourceIdentification: Sendable {
             context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
             sessions: reader.sessions)
         let chain = try await kept(for: reader, progress) { try await downloads.tree(of: file) }
-        records.noteUse(of: chain, .regular, "http url \(source.identifier)")
+        records.recordUse(of: chain, .regular, "http url \(source.identifier)")
         // The time is no content: a copy of the same bytes hits in spite of it, what takes the whole tree does not.
         return try contentIdentity(of: chain, kind: "http", time: file.modified)
     }
@@ -196,10 +196,7 @@ struct SourceIdentification: Sendable {
 
 extension Vertex {
     /// Whether the op is a source that only the home node can read; it ends with its identification.
-    var isReadByCoordinator: Bool {
-        guard case .source(let source) = operation.op else { return false }
-        return !["docker-image://", "git://"].contains { source.identifier.hasPrefix($0) }
-    }
+    var isReadByCoordinator: Bool { source.map { $0.imageName == nil && !$0.isGit } ?? false }
 
     /// The platform that the op asks for; nil when it asks for none.
     var platform: Platform? {
@@ -212,5 +209,71 @@ extension Reference {
     /// The digest in `NAME[:tag]@sha256:…`; a layout's name need not be a registry's.
     static func layoutDigest(_ text: String) -> Digest? {
         text.split(separator: "@", maxSplits: 1).last.flatMap { Digest(String($0)) }
+    }
+}
+
+/// Brings single blobs here: `docker-image+blob://REPOSITORY@DIGEST`, `oci-layout+blob://STORE@DIGEST`.
+struct BlobReception: Sendable {
+    let images: RegistryImageSource
+    let layouts: OCILayoutSource
+
+    /// Receives the blob from a registry, or from the client's layout `store`, into the content store.
+    func receive(
+        _ identifier: String, store: String, _ session: (any ClientSession)?,
+        _ progress: @escaping OperationContext.Progress
+    ) async throws -> Digest {
+        let name = identifier.split(separator: "://", maxSplits: 1).last.map(String.init) ?? ""
+        guard let digest = Reference.layoutDigest(name) else {
+            throw VertexFailure("\(identifier) needs a digest after @")
+        }
+        if identifier.hasPrefix("oci-layout") {
+            guard let session else { throw VertexFailure("\(identifier) needs a client session") }
+            let blobs = SessionBlobs(session.contentStore("oci:" + store), name: identifier)
+            try await layouts.receive(digest, from: blobs, progress: progress)
+        } else {
+            try await images.receive(
+                digest, of: try Reference(parsing: name), credentials: SessionCredentials(session), progress: progress)
+        }
+        return digest
+    }
+}
+
+/// Single blobs as files.
+extension SourceIdentification {
+    func blob(
+        _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
+    ) async throws -> Identity {
+        let digest = try await BlobReception(images: images, layouts: layouts).receive(
+            source.identifier, store: source.attrs["oci.store"] ?? "", reader.owner, progress)
+        let attributes = try HTTPAttributes(attributes: source.attrs)
+        let file = HTTPFile(
+            digest: digest,
+            filename: HTTPFile.name(attribute: attributes.filename, disposition: nil, url: "file:///" + digest.hex),
+            mode: attributes.mode, uid: attributes.uid, gid: attributes.gid)
+        let chain = try await kept(for: reader, progress) { try await downloads.tree(of: file) }
+        return try contentIdentity(of: chain, kind: "http")
+    }
+}
+
+/// The clients for whom a source is read.
+struct SourceReader: Sendable {
+    /// The session that has the directory, layout or upload; nil when the build came without one.
+    var owner: (any ClientSession)?
+    /// Everybody who waits for the source: whose logins and secrets may be used; nil when no build has a session.
+    var clients: (any StepSession)?
+    /// The same one by one: what a source gave to one of them holds for all.
+    var sessions: [any StepSession] = []
+    /// Keeps the tree of the source here until the solver knows of it.
+    let held: LayerPins
+}
+
+/// Why a client's directory cannot be read: it must not be taken from another client, which may have one of that name.
+struct SourceSessionMissing: Error, CustomStringConvertible {
+    var source: String
+    var session: String
+
+    var description: String {
+        "no active session for \(session): the client that has \(source) has gone, or is connected to another node; "
+            + "build linked targets in one call, at one node"
     }
 }

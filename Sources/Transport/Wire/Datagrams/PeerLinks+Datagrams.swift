@@ -38,7 +38,7 @@ extension PeerLinks {
         do {
             try wakeTimer?.start(after: delay + .milliseconds(1))
         } catch {
-            logger.debug("no wake", metadata: ["error": "\(error)"])
+            logger.debug("cannot start the gossip timer", metadata: ["error": "\(error)"])
         }
     }
 
@@ -50,7 +50,7 @@ extension PeerLinks {
         guard bootID > configuration.bootID, !stopped else { return }
         configuration.bootID = bootID
         datagramPort.advanceBootID(bootID)
-        for link in table.all { close(link, "this node took a new boot number") }
+        for link in table.all { close(link, "this node switched to a new boot ID") }
     }
 
     /// The member table says that this node and boot is at `address`: packets there are bound to it.

@@ -43,7 +43,7 @@ package actor MDNSDiscovery {
             }
             timer = consume fresh
         } catch {
-            return logger.error("nodes on this link cannot be found", metadata: ["error": "\(error)"])
+            return logger.error("cannot start multicast DNS discovery", metadata: ["error": "\(error)"])
         }
         four = socket(for: Self.groups[0])
         six = socket(for: Self.groups[1])
@@ -90,7 +90,7 @@ package actor MDNSDiscovery {
         do {
             try timer?.start(after: delay + .milliseconds(1))
         } catch {
-            logger.debug("no wake", metadata: ["error": "\(error)"])
+            logger.debug("cannot start the multicast DNS timer", metadata: ["error": "\(error)"])
         }
     }
 

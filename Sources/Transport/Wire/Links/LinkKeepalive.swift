@@ -20,7 +20,7 @@ final class LinkKeepalive {
             try timer?.start(after: delay)
             isTicking = true
         } catch {
-            links.logger.error("cannot watch peer links", metadata: ["error": "\(error)"])
+            links.logger.error("cannot start the keepalive timer of peer links", metadata: ["error": "\(error)"])
         }
     }
 

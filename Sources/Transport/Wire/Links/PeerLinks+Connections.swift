@@ -38,7 +38,7 @@ extension PeerLinks {
                 || oldest.started.duration(to: now) >= WireLimits.pendingHandshakeGracePeriod
         else { return false }
         telemetry.counted.handshakesTimedOut += 1
-        close(oldest, "too many handshakes wait")
+        close(oldest, "too many pending handshakes")
         return true
     }
 
@@ -224,7 +224,7 @@ extension PeerLinks {
 /// Bytes of all links together: the memory that they pass through, and the limit of what they send.
 extension PeerLinks {
     /// Where a link's next bytes go.
-    func room(of number: UInt64) -> ReadRoom { table[number]?.machine.room() ?? ReadRoom(pool.take(), from: 0) }
+    func room(of number: UInt64) -> ReadBuffer { table[number]?.machine.room() ?? ReadBuffer(pool.take(), from: 0) }
 
     /// The next records, unless the kernel has enough or others are being sealed.
     func fill(_ link: Link) -> RecordBatch? {
@@ -250,7 +250,7 @@ extension PeerLinks {
             try limitTimer?.start(after: limiter.pause + .milliseconds(1))
             isWaitingForAllowance = true
         } catch {
-            logger.error("cannot wait for the rate limit", metadata: ["error": "\(error)"])
+            logger.error("cannot start the timer of the rate limit", metadata: ["error": "\(error)"])
         }
     }
 

@@ -120,7 +120,7 @@ package enum LinkProtocolError: Error, Hashable, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .damaged: "a record was damaged, repeated or left out"
+        case .damaged: "a record was corrupt, repeated or missing"
         case .violation(let what): "the peer broke the protocol: \(what)"
         }
     }

@@ -93,7 +93,7 @@ final class StreamServer {
             try keepaliveTimer?.start(after: links.configuration.times.queuedKeepaliveInterval)
             isKeepaliveScheduled = true
         } catch {
-            links.logger.error("cannot tell peers that their streams wait", metadata: ["error": "\(error)"])
+            links.logger.error("cannot start the keepalive timer of queued streams", metadata: ["error": "\(error)"])
         }
     }
 }
