@@ -26,7 +26,7 @@ extension ClusterShell {
 /// What `status` shows of gossip, and what changes while a node runs.
 @Suite(.serialized, .timeLimit(.minutes(2)))
 struct ClusterStateTests {
-    private static let jumpLine = "the wall clock was set by 3600.0 s; gossip uses the monotonic clock"
+    private static let jumpLine = "the wall clock jumped by 3600.0 s; gossip uses the monotonic clock"
 
     @Test func `seed names that mean nothing are counted at every try, and logged once a name and minute`()
         async throws
@@ -77,7 +77,7 @@ struct ClusterStateTests {
             try await TestCluster.wait("and the third") {
                 await cluster.nodes[0].gossip().counters["clockJumps"] == 3
             }
-            #expect(cluster.logs[0].lines(with: "clock was set") == [Self.jumpLine])
+            #expect(cluster.logs[0].lines(with: "clock jumped") == [Self.jumpLine])
             let counters = await cluster.nodes[0].gossip().counters
             #expect(counters["members.deaths"] == 0)
             #expect(counters["sent.bytesOf.probing"] ?? 0 > 0)

@@ -43,7 +43,7 @@ extension EndToEnd {
 
                 let status = try await copy.status()
                 #expect(status.alive == ["copy"] && status.gossip.bootsTaken == 0)
-                #expect(status.gossip.warnings.contains { $0.contains("this node is a copy and takes no part") })
+                #expect(status.gossip.warnings.contains { $0.contains("this node is a copy and has stopped gossiping") })
 
                 // New streams go to the original.
                 try await a.mustBuild(try workspace.context("FROM base\nRUN echo 2 > /2\n"), base: cluster.base)

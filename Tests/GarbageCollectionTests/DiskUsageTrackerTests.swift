@@ -43,18 +43,18 @@ struct DiskUsageTrackerTests {
         var gauge = Self.gauge(total: 950, free: 50)
         var now: Int64 = 5
         func pause(at now: Int64) -> Int64? {
-            [DiskUsageTracker.patience, 2 * DiskUsageTracker.patience, 4 * DiskUsageTracker.patience].first { pause in
+            [DiskUsageTracker.backoffMin, 2 * DiskUsageTracker.backoffMin, 4 * DiskUsageTracker.backoffMin].first { pause in
                 gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + pause)
                     && !gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + pause - 1)
             }
         }
         for factor in [Int64(1), 2, 4] {
             gauge.collected(since: now, at: now, hasSpace: false)
-            #expect(pause(at: now) == factor * DiskUsageTracker.patience)
-            now += factor * DiskUsageTracker.patience
+            #expect(pause(at: now) == factor * DiskUsageTracker.backoffMin)
+            now += factor * DiskUsageTracker.backoffMin
         }
         gauge.recordActivity()
-        #expect(pause(at: now - 4 * DiskUsageTracker.patience) == DiskUsageTracker.patience)
+        #expect(pause(at: now - 4 * DiskUsageTracker.backoffMin) == DiskUsageTracker.backoffMin)
         for _ in 0..<20 { gauge.collected(since: now, at: now, hasSpace: false) }
         #expect(gauge.needsCollection(for: 0, free: 50, below: Self.hardLimit, now: now + DiskUsageTracker.backoffMax))
         gauge.collected(since: now, at: now, hasSpace: true)

@@ -98,7 +98,7 @@ extension ControlService {
         if let build = try? await builds.build(reference, within: BuildRegistry.solveDelay) { return build }
         try Task.checkCancellation()
         if try await replayStatus(of: reference, to: writer) { return nil }
-        return try await builds.build(reference, within: BuildRegistry.statusPatience)
+        return try await builds.build(reference, within: BuildRegistry.statusTimeout)
     }
 
     /// The tunnel through which the client offers its files, secrets and agents.

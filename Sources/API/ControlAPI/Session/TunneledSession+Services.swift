@@ -154,7 +154,7 @@ extension TunneledSession {
     private typealias Answer = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyResponse
 
     /// How long a policy may take for one answer; it may fetch keys and look signatures up in public logs.
-    static let policyPatience = Duration.seconds(180)
+    static let policyTimeout = Duration.seconds(180)
 
     func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
@@ -165,7 +165,7 @@ extension TunneledSession {
         }
         let answer: Answer?
         do {
-            answer = try await withTimeout(Self.policyPatience) {
+            answer = try await withTimeout(Self.policyTimeout) {
                 try await self.call(Service.Method.CheckPolicy.descriptor, question)
             }
         } catch {
@@ -173,7 +173,7 @@ extension TunneledSession {
         }
         guard let answer else {
             throw SessionError.late(
-                "its policy's decision about \(source.identifier)", seconds: Self.policyPatience.components.seconds)
+                "its policy's decision about \(source.identifier)", seconds: Self.policyTimeout.components.seconds)
         }
         return try Self.meaning(of: answer)
     }

@@ -29,7 +29,7 @@ package struct ProgressStatus: Hashable, Sendable {
 /// Tells clients what a step waits for, as a line of its progress.
 package enum WaitNotice {
     /// Waits that end sooner are nobody's business.
-    package static let patience = Duration.seconds(1)
+    package static let delay = Duration.seconds(1)
 
     /// Runs `body`, which calls its argument once the wait is over; the end of `body` is the latest end of the wait.
     package static func during<Value: Sendable>(
@@ -59,7 +59,7 @@ package enum WaitNotice {
         }
 
         func showLater() async {
-            guard (try? await Task.sleep(for: WaitNotice.patience)) != nil else { return }
+            guard (try? await Task.sleep(for: WaitNotice.delay)) != nil else { return }
             state.withLock { state in
                 guard state == .hidden else { return }
                 state = .shown
