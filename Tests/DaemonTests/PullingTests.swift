@@ -132,13 +132,12 @@ struct PullingTests {
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
             let known = node.executing.executor
+            var runner = node.executing.runner
+            (runner.fetcher, runner.prefetcher) = (fetcher, prefetcher)
             let executor = Executor(
-                steps: known.steps, files: known.files, images: known.images,
-                repositories: known.repositories, records: known.records,
-                claims: known.claims, fetcher: fetcher,
-                prefetcher: prefetcher, slots: known.slots, fileSlots: known.fileSlots, fitness: known.fitness,
-                capabilities: known.capabilities, dialer: dialer, counters: known.counters, jobs: known.jobs,
-                logger: known.logger, disk: known.disk)
+                runner: runner, layers: known.layers, records: known.records, slots: known.slots,
+                claimServer: node.executing.board, dialer: dialer, clock: known.clock, counters: known.counters,
+                jobs: known.jobs, logger: known.logger)
             let outcome = try await withTimeLimit(TestCluster.patience, orThrow: PeerCallError.ended) {
                 try await executor.execute(
                     Self.makeDirectory(in: reading.tree, coordinator: node.selfID), Self.noObserver)

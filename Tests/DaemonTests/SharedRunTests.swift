@@ -4,6 +4,7 @@ import OCI
 import Cluster
 import Solver
 import Synchronization
+import Tasks
 import Testing
 
 @testable import Execution
@@ -69,7 +70,7 @@ struct SharedRunTests {
         let (ends, ended) = AsyncStream.makeStream(of: Void.self)
         let lines = LogLines()
         let orphans = OrphanedRuns(
-            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, graceTime: .milliseconds(1))
+            jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, clock: SystemClock(), graceTime: .milliseconds(1))
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
         let (coordinator, executor) = MemoryStream.pair()

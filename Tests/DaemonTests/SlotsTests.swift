@@ -2,6 +2,7 @@ import ClusterModel
 import Scheduler
 import Solver
 import Synchronization
+import Tasks
 import Testing
 
 @testable import Execution
@@ -38,7 +39,7 @@ struct SlotsTests {
     func `never more than the slots run, and cancellation loses none`(seed: UInt64) async throws {
         var random = SplitMix64(seed: seed)
         let count = Int(random.next() % 4) + 1
-        let slots = Slots(count: count)
+        let slots = Slots(count: count, clock: SystemClock())
         let meter = Meter()
         let plans = (0..<64).map { _ in
             (isPeer: random.next() % 2 == 0, yields: random.next() % 8, cancels: random.next() % 3)
@@ -79,7 +80,7 @@ struct SlotsTests {
     }
 
     @Test func `among equal builds work of peers goes before work of this node`() async throws {
-        let slots = Slots(count: 1)
+        let slots = Slots(count: 1, clock: SystemClock())
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         try await withThrowingTaskGroup(of: Void.self) { group in
@@ -100,7 +101,7 @@ struct SlotsTests {
     }
 
     @Test func `builds take turns, however much each has waiting`() async throws {
-        let slots = Slots(count: 1)
+        let slots = Slots(count: 1, clock: SystemClock())
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         try await withThrowingTaskGroup(of: Void.self) { group in
@@ -120,7 +121,7 @@ struct SlotsTests {
     }
 
     @Test func `a cancelled waiter leaves the line at once`() async throws {
-        let slots = Slots(count: 1)
+        let slots = Slots(count: 1, clock: SystemClock())
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         await withTaskGroup(of: Void.self) { group in
             group.addTask { try? await slots.withSlot(.local) { for await _ in gate { return } } }

@@ -72,7 +72,8 @@ package final class Promise<Value: Sendable>: Sendable {
         let waiters = state.withLock { state -> [CheckedContinuation<Value, any Error>]? in
             guard case .pending(_, let waiters) = state else { return nil }
             state = .settled(result)
-            return Array(waiters.values)
+            // In the order of their arrival, so that a simulation can be replayed.
+            return waiters.sorted { $0.key < $1.key }.map(\.value)
         }
         guard let waiters else { return false }
         for waiter in waiters { waiter.resume(with: result) }

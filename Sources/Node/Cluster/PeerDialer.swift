@@ -1,20 +1,33 @@
 package import ClusterModel
 package import Gossip
 package import SwiftProtobuf
-internal import Tasks
+package import Tasks
 
 /// Lists the live peers and opens streams to them.
 package protocol PeerDialer: AnyObject, Sendable {
     var selfID: PeerID { get }
     /// Members that answer and whose transfers do not stall, without this node, by id.
     var livePeers: [Member] { get }
+    /// The clock of the timeouts of calls.
+    var clock: any NodeClock { get }
     /// Opens a stream to a live peer.
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
     /// What a node is called, for people.
     func name(of peer: PeerID) -> String
 }
 
+/// A `PeerDialer` with the membership state that the scheduler needs.
+package protocol ClusterMembership: PeerDialer {
+    /// Whether this node is cordoned or draining.
+    var isDraining: Bool { get }
+    /// The live peers, plus those with which transfers stall.
+    var upPeers: [Member] { get }
+}
+
 extension PeerDialer {
+    /// The system's clock; only the simulation has another one.
+    package var clock: any NodeClock { SystemClock() }
+
     /// Makes a unary call: sends one request and returns the one response.
     ///
     /// - Throws: `PeerCallError.timedOut` after `timeout`, or the error of the link.
@@ -34,7 +47,7 @@ extension PeerDialer {
         _ service: PeerService, to peer: PeerID, priority: StreamPriority? = nil, timeout: Duration,
         _ body: @escaping @Sendable (any PeerStream) async throws -> Value
     ) async throws -> Value {
-        try await withTimeLimit(timeout, orThrow: PeerCallError.timedOut(service, peer)) {
+        try await withTimeLimit(timeout, orThrow: PeerCallError.timedOut(service, peer), clock: clock) {
             try await self.open(service, to: peer, priority: priority ?? service.priority).use(body)
         }
     }

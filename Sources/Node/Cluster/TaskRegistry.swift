@@ -53,7 +53,7 @@ package final class TaskRegistry: Sendable {
     package func stop() async {
         let tasks = state.withLock { state in
             state.isStopped = true
-            return Array(state.all.values)
+            return state.all.sorted { $0.key < $1.key }.map(\.value)
         }
         for task in tasks { task.cancel() }
         for task in tasks { await task.value }

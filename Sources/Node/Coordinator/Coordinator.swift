@@ -40,7 +40,7 @@ package struct Coordinator: Sendable {
     /// Containers that clients start by hand run beside the steps, with their tasks among the node's.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
-    let placer: SchedulerShell
+    package let placer: SchedulerShell
     private let nodeWait: NodeWait
     let disk: GarbageCollector
     let jobs: TaskRegistry
@@ -72,8 +72,8 @@ package struct Coordinator: Sendable {
         self.frontends = frontends
         self.logger = logger
         self.jobs = jobs
-        (steps, disk) = (executing.executor.steps, executing.disk)
-        capabilities = executing.executor.capabilities
+        (steps, disk) = (executing.runner.steps, executing.disk)
+        capabilities = executing.runner.capabilities
         resultCopies = {
             copiesContexts
                 ? CheckpointReplicator(build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
@@ -91,24 +91,20 @@ package struct Coordinator: Sendable {
         contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
-        scout = Rebalancer(waiting: executing.executor.waiting, slots: executing.slots, dialer: cluster)
-        placer = SchedulerShell(
-            dialer: cluster, snapshots: snapshots, slots: executing.slots, steps: scout.waiting, cluster: cluster,
-            fitness: executing.fitness, capabilities: executing.executor.capabilities)
-        nodeWait = NodeWait(timeout: placementTimeout, placer: placer)
-        times = StepTimes(placer: placer, dialer: cluster, jobs: jobs)
+        let (executor, clock) = (executing.executor, cluster.clock)
+        scout = Rebalancer(executor: executor, dialer: cluster, clock: clock)
+        placer = SchedulerShell(executor: executor, dialer: cluster, clock: clock)
+        let dispatcher = Dispatcher(
+            placer: placer, executor: executor, dialer: cluster, clock: clock, hasClusterKey: hasClusterKey,
+            placementTimeout: placementTimeout, jobs: jobs, logger: logger)
+        (nodeWait, times) = (dispatcher.nodeWait, dispatcher.times)
         solver = SolverShell(
-            records: executing.records,
+            dispatcher: dispatcher,
             sources: SourceIdentification(
                 images: executing.images, layouts: layouts, downloads: downloads,
                 repositories: executing.repositories, local: local, contents: contents, dialer: cluster,
                 records: executing.records, disk: executing.disk),
-            contents: contents,
-            dispatcher: Dispatcher(
-                placer: placer, nodeWait: nodeWait, times: times, executor: executing.executor, dialer: cluster,
-                hasClusterKey: hasClusterKey,
-                logger: logger),
-            jobs: jobs, dialer: cluster, leases: executing.leases, logger: logger)
+            leases: executing.leases, dialer: cluster, clock: clock, jobs: jobs, logger: logger)
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.

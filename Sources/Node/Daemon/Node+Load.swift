@@ -29,7 +29,7 @@ extension Node {
     }
 
     func reportLoad() async {
-        let capabilities = executing.executor.capabilities.node.capabilities
+        let capabilities = executing.runner.capabilities.node.capabilities
         await peers.cluster.announce { $0.capabilities = capabilities }
         let sample = await machine.sample()
         let load = executing.slots.current

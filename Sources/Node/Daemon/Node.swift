@@ -185,7 +185,7 @@ package final class Node: Sendable {
                 await replicator.run(counters: counters, logger: logger)
             }
         }
-        jobs.start { [executing] in await executing.executor.capabilities.watchNetwork() }
+        jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
         jobs.start { [live] in await live.run() }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrubRate, interval: settings.scrubInterval)

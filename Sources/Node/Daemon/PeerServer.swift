@@ -42,6 +42,7 @@ struct PeerServer: Sendable {
     let contents: ContentDigests
     let copies: ContextCopies
     let times: StepTimes
+    let scheduler: SchedulerShell
     let history: HistoryServer
     let live: LiveNode
     let doctor: Doctor
@@ -66,7 +67,7 @@ struct PeerServer: Sendable {
             executor: executing.executor, dialer: peers.cluster,
             clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
         (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
-        (copies, times) = (coordinator.copies, coordinator.times)
+        (copies, times, scheduler) = (coordinator.copies, coordinator.times, coordinator.placer)
         self.history = history
         self.spans = spans
         self.live = live
@@ -82,7 +83,7 @@ struct PeerServer: Sendable {
         services.register(.keys) { stream, _ in try await keys.serve(stream) }
         services.register(.echo) { await stalls.serve($0, from: $1) }
 
-        services.register(unary: .offer) { request, _ in try await offer(request) }
+        services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
         services.register(unary: .times) { request, _ in try await times.serve(request) }
         services.register(.claim) { try await executing.board.serve($0, from: $1) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
@@ -161,37 +162,6 @@ struct PeerServer: Sendable {
             running: UInt16(clamping: load.running), queued: UInt16(clamping: load.queued))
     }
 
-    private func offer(_ request: Peerbuild_Peer_V1_OfferRequest) async throws -> Peerbuild_Peer_V1_OfferResponse {
-        guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
-            throw PeerCallError.malformed("\(request.layers.count) layers")
-        }
-        var missing: [LayerDescriptor] = []
-        var holdsPrimary = request.primary > 0
-        for (index, message) in request.layers.enumerated() {
-            let layer = try PeerMessage.layer(message)
-            guard !snapshots.contains(layer.id) else { continue }
-            missing.append(layer)
-            if index < Int(request.primary) { holdsPrimary = false }
-        }
-        let load = executing.executor.waiting.load(of: executing.slots)
-        var answer = Peerbuild_Peer_V1_OfferResponse.with {
-            $0.slots = UInt32(executing.slots.count)
-            $0.running = UInt32(load.running)
-            $0.queued = UInt32(load.queued)
-            $0.draining = cluster.isDraining
-            $0.missingBytes = missing.totalBytes
-            $0.holdsPrimary = holdsPrimary
-            $0.seeksSlots = executing.executor.waiting.seeksSlots
-        }
-        var step = SlotRequest(build: BuildID(request.group), priority: BuildPriority(code: request.priority))
-        if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
-        if !request.group.isEmpty { answer.lendsSlot = await executing.slots.wouldLend(to: step) }
-        if let outlook = step.outlook {
-            answer.waitSeconds = await executing.executor.waiting.expectedWait(of: outlook, for: executing.slots)
-        }
-        return answer
-    }
-
     private func content(_ request: Peerbuild_Peer_V1_ContentRequest) async throws -> Peerbuild_Peer_V1_ContentResponse {
         let selections = request.selections.map(PeerMessage.selection)
         var response = Peerbuild_Peer_V1_ContentResponse()
@@ -209,7 +179,7 @@ struct PeerServer: Sendable {
     }
 
     private func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws -> Google_Protobuf_Empty {
-        executing.executor.prefetcher.add([try PeerMessage.prefetch(message)])
+        executing.executor.runner.prefetch([try PeerMessage.prefetch(message)])
         return Google_Protobuf_Empty()
     }
 

@@ -14,9 +14,6 @@ package import Worker
 
 /// The parts of a node that run steps for every node of the cluster, and bring here what steps read.
 package struct ExecutionParts: Sendable {
-    /// File operations at once: they wait for the disk half of their time.
-    private static let fileOperationsMax = 2 * CPULimit.count
-
     /// What an operator decides about them.
     package struct Settings: Sendable {
         /// Steps that run at once.
@@ -68,6 +65,7 @@ package struct ExecutionParts: Sendable {
     package let repositories: GitSource
     package let sharing: ImageShare
     package let exports: PeerExportService
+    package let runner: WorkerStepRunner
     package let executor: Executor
 
     /// Puts them together; nothing runs before somebody asks for it.
@@ -82,6 +80,7 @@ package struct ExecutionParts: Sendable {
         }
         slots = Slots(
             count: settings.slots, spare: settings.spareSlots ?? SlotQueue.spareSlots(beside: settings.slots),
+            clock: cluster.clock,
             memory: { [group = steps.controlGroup] in
                 StepMemory(below: group.path, isUnified: group.isUnified, KernelText.content(of:))
             })
@@ -121,14 +120,12 @@ package struct ExecutionParts: Sendable {
                 $0, settings.mounts, fetcher: fetcher, disk: disk, slots: slots,
                 claims: Claims(board: board, dialer: cluster, logger: logger), jobs: jobs, logger: logger)
         }
+        runner = WorkerStepRunner(
+            steps: steps, files: FileOperations(snapshots: snapshots), images: images, repositories: repositories,
+            records: records, fetcher: fetcher, prefetcher: Prefetcher(fetcher, jobs: jobs), disk: disk,
+            fitness: fitness, capabilities: capabilities, dialer: cluster, logger: logger)
         executor = Executor(
-            steps: steps, files: FileOperations(snapshots: snapshots), images: images,
-            repositories: repositories, records: records,
-            claims: Claims(board: board, dialer: cluster, logger: logger), fetcher: fetcher,
-            prefetcher: Prefetcher(fetcher, jobs: jobs), slots: slots,
-            fileSlots: Slots(
-                count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax)),
-            fitness: fitness, capabilities: capabilities, dialer: cluster, counters: counters, jobs: jobs,
-            logger: logger, disk: disk)
+            runner: runner, layers: snapshots, records: records, slots: slots, claimServer: board, dialer: cluster,
+            clock: cluster.clock, counters: counters, jobs: jobs, logger: logger)
     }
 }

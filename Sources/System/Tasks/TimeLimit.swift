@@ -1,11 +1,12 @@
 /// Runs `operation` for at most `limit`; nil when the time was over first, and the operation was cancelled.
 package func withTimeLimit<Value: Sendable>(
-    _ limit: Duration, _ operation: @escaping @Sendable () async throws -> Value
+    _ limit: Duration, clock: any NodeClock = SystemClock(),
+    _ operation: @escaping @Sendable () async throws -> Value
 ) async throws -> Value? {
     try await withThrowingTaskGroup(of: Value?.self) { group in
         group.addTask { try await operation() }
         group.addTask {
-            try await Task.sleep(for: limit)
+            try await clock.sleep(for: limit)
             return nil
         }
         defer { group.cancelAll() }
@@ -15,8 +16,9 @@ package func withTimeLimit<Value: Sendable>(
 
 /// Runs `operation` for at most `limit`; throws `timeout` when the time was over first, and the operation was cancelled.
 package func withTimeLimit<Value: Sendable>(
-    _ limit: Duration, orThrow timeout: any Error, _ operation: @escaping @Sendable () async throws -> Value
+    _ limit: Duration, orThrow timeout: any Error, clock: any NodeClock = SystemClock(),
+    _ operation: @escaping @Sendable () async throws -> Value
 ) async throws -> Value {
-    guard let value = try await withTimeLimit(limit, operation) else { throw timeout }
+    guard let value = try await withTimeLimit(limit, clock: clock, operation) else { throw timeout }
     return value
 }

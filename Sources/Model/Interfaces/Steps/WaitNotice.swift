@@ -1,4 +1,5 @@
 internal import Synchronization
+package import Tasks
 
 /// Tells clients what a step waits for, as a line of its progress.
 package enum WaitNotice {
@@ -7,12 +8,12 @@ package enum WaitNotice {
 
     /// Runs `body`, which calls its argument once the wait is over; the end of `body` is the latest end of the wait.
     package static func during<Value: Sendable>(
-        _ reason: String, _ progress: @escaping OperationContext.Progress,
+        _ reason: String, _ progress: @escaping OperationContext.Progress, clock: any NodeClock = SystemClock(),
         _ body: (_ isOver: @escaping @Sendable () -> Void) async throws -> Value
     ) async throws -> Value {
         let line = Line(reason: reason, progress: progress)
         // Cancelled with the end of this scope.
-        async let _: Void = line.showLater()
+        async let _: Void = line.showLater(on: clock)
         defer { line.end() }
         return try await body { line.end() }
     }
@@ -32,8 +33,8 @@ package enum WaitNotice {
             self.progress = progress
         }
 
-        func showLater() async {
-            guard (try? await Task.sleep(for: WaitNotice.patience)) != nil else { return }
+        func showLater(on clock: any NodeClock) async {
+            guard (try? await clock.sleep(for: WaitNotice.patience)) != nil else { return }
             state.withLock { state in
                 guard state == .hidden else { return }
                 state = .shown

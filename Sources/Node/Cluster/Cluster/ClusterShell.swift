@@ -8,7 +8,7 @@ package import Wire
 /// A node's place in the cluster: tells the node's other parts what the membership says, and takes their word to it.
 ///
 /// It lives on the peer links' loop thread, as the membership's own shell does.
-package actor ClusterShell: PeerDialer {
+package actor ClusterShell: ClusterMembership {
     /// What other parts of a node hear of the cluster.
     package struct Listener: Sendable {
         var changed: @Sendable (MemberChange) async -> Void

@@ -15,7 +15,7 @@ internal import Tasks
 ///
 /// New invalidations are broadcast to all live peers. A peer that missed some gets them by anti-entropy: as soon as it is
 /// reachable again, and periodically. A cluster that never invalidated a key sends nothing.
-package actor Invalidations {
+package actor Invalidations: InvalidationProvider {
     private static let retryDelay = Duration.seconds(1)
     /// Covers an executor that refreshed a step after its coordinator died.
     private static let antiEntropyPeriod = Duration.seconds(30)

@@ -15,7 +15,7 @@ package import Telemetry
 /// Finds the record of a cache key: in this node's store, else with a peer whose digest has the key.
 ///
 /// A hit in a peer's Bloom digest is a hint; only the peer's own answer counts (DESIGN promise P6).
-package final class RecordIndex: Sendable {
+package final class RecordIndex: RecordProvider {
     /// What a peer is told of stays so long: time to decide, to open a stream, and for the first request.
     package static let leaseTime = Duration.seconds(30)
 

@@ -10,7 +10,7 @@ internal import Synchronization
 internal import Telemetry
 
 /// The state of a build's vertices as clients and reports see it.
-final class BuildProgress: Sendable {
+package final class BuildProgress: Sendable {
     private struct State {
         var vertices: [Digest: VertexProgress] = [:]
         var order: [Digest] = []

@@ -72,7 +72,7 @@ actor CacheImports {
     private let keys: VertexKeys
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
-    private let invalidations: Invalidations
+    private let invalidations: any InvalidationProvider
     private let progress: BuildProgress
     /// What the places have, once they were read.
     private let caches = Promise<[Cache]>()

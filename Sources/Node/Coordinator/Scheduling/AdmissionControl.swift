@@ -4,6 +4,7 @@ internal import Execution
 internal import LLB
 internal import Scheduler
 internal import Solver
+internal import Tasks
 
 /// Bounds the vertices that a home gives to nodes at once, in all and for each build.
 ///
@@ -13,7 +14,13 @@ struct AdmissionControl: Sendable {
     static let verticesMax = 512
 
     /// The home's builds and their graphs bound the vertices that wait.
-    private let places = Slots(count: verticesMax, spare: SlotQueue.spareSlots(beside: verticesMax), waitingMax: .max)
+    private let places: Slots
+
+    init(clock: any NodeClock) {
+        places = Slots(
+            count: Self.verticesMax, spare: SlotQueue.spareSlots(beside: Self.verticesMax), waitingMax: .max,
+            clock: clock)
+    }
 
     /// Calls `body` when it is the work's turn; throws `CancellationError` when the task is cancelled before.
     func passing<T: Sendable>(_ work: Dispatcher.Work, _ body: @Sendable () async -> T) async throws -> T {

@@ -46,7 +46,7 @@ extension Dispatcher {
         var lastResort = coordinatorOnly
         lastResort.labels = own.labels
         return (isLoopback && !dialer.sharesLoopback ? [coordinatorOnly] : preferred) + [own]
-            + (executor.capabilities.node.slots == 0 ? [lastResort] : [])
+            + (executor.runner.node.slots == 0 ? [lastResort] : [])
     }
 
     /// Whether the coordinator repeats an image pull that failed on a peer.

@@ -1,22 +1,23 @@
 internal import CacheMap
-internal import Cluster
+package import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import DashboardModel
-internal import Execution
+package import Execution
 internal import Gossip
 internal import ImageSource
 internal import Interfaces
 internal import LLB
-internal import Logging
+package import Logging
 internal import OCI
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
+package import Tasks
 internal import Worker
 
 /// Places a vertex and runs it there, on this node or a peer.
-struct Dispatcher: Sendable {
+package struct Dispatcher: Sendable {
     struct Work: Sendable {
         var assignment: Assignment
         var vertex: Vertex
@@ -80,17 +81,34 @@ struct Dispatcher: Sendable {
 
     let placer: SchedulerShell
     let nodeWait: NodeWait
-    let times: StepTimes
+    package let times: StepTimes
     let executor: Executor
     let dialer: any PeerDialer
     /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
     let hasClusterKey: Bool
     let logger: Logger
-    let gate = AdmissionControl()
+    let clock: any NodeClock
+    let gate: AdmissionControl
+
+    /// A step waits up to `placementTimeout` for a node that can run it.
+    package init(
+        placer: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock, hasClusterKey: Bool,
+        placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
+    ) {
+        self.placer = placer
+        self.executor = executor
+        self.dialer = dialer
+        self.clock = clock
+        self.hasClusterKey = hasClusterKey
+        self.logger = logger
+        nodeWait = NodeWait(timeout: placementTimeout, placer: placer, clock: clock)
+        times = StepTimes(placer: placer, dialer: dialer, jobs: jobs)
+        gate = AdmissionControl(clock: clock)
+    }
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
         var trail = StepTrail()
-        (trail.build, trail.key, trail.queued) = (work.build.id.rawValue, work.assignment.key.digest, UnixTime.now())
+        (trail.build, trail.key, trail.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
         trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
         work.feed.changeTrail { $0 = trail }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
@@ -184,15 +202,12 @@ struct Dispatcher: Sendable {
         guard let image = operation.imageReference else { return operation.usesSecrets }
         // Nobody is there who could have it: the client need not be asked again.
         if dialer.livePeers.isEmpty { return true }
-        // A client that does not answer may have a login.
-        return
-            (try? await executor.images.hasLogin(
-                for: image, credentials: SessionCredentials(work.session))) ?? true
+        return await executor.runner.hasCredentials(for: image, session: work.session)
     }
 
     /// Lets a node that runs a step fetch what a later one reads.
     func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
-        guard node != dialer.selfID else { return executor.prefetcher.add([reading]) }
+        guard node != dialer.selfID else { return executor.runner.prefetch([reading]) }
         do {
             let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, PeerMessage.prefetch(reading))
         } catch {
@@ -298,7 +313,7 @@ struct Dispatcher: Sendable {
         let feed = work.feed
         return StepRequest.Observer(
             started: {
-                feed.changeTrail { $0.ran = UnixTime.now() }
+                feed.changeTrail { $0.ran = clock.unixNanoseconds }
                 feed.begin()
             }, log: { feed.log($0, $1) },
             progress: { [crashes = work.crashes, key = work.assignment.key] status in

@@ -6,6 +6,7 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 internal import Synchronization
+internal import Tasks
 
 /// Lets steps wait for a node that can run them (`--placement-timeout`), and counts them for autoscalers.
 final class NodeWait: Sendable {
@@ -26,9 +27,11 @@ final class NodeWait: Sendable {
 
     private let timeout: Duration
     private let placer: SchedulerShell
+    private let clock: any NodeClock
     private let counts = Mutex<[String: Int]>([:])
 
-    init(timeout: Duration, placer: SchedulerShell) {
+    init(timeout: Duration, placer: SchedulerShell, clock: any NodeClock) {
+        self.clock = clock
         self.timeout = timeout
         self.placer = placer
     }
@@ -54,10 +57,10 @@ final class NodeWait: Sendable {
             counts.withLock { $0[architecture, default: 0] -= 1 }
             work.feed.status(.done(line))
         }
-        let start = ContinuousClock.now
-        while .now - start < timeout, (try? await Task.sleep(for: Self.period)) != nil {
+        let start = clock.elapsed
+        while clock.elapsed - start < timeout, (try? await clock.sleep(for: Self.period)) != nil {
             if await canPlace(choices, excluding: work.assignment.excluded) { return .nodeAppeared }
-            if .now - start > Self.failureDetection, await canPlace(choices, excluding: []) { break }
+            if clock.elapsed - start > Self.failureDetection, await canPlace(choices, excluding: []) { break }
         }
         return .timedOut
     }

@@ -1,21 +1,29 @@
 internal import ClusterModel
-internal import Execution
+package import Execution
 internal import Gossip
-internal import Cluster
+package import Cluster
 internal import Scheduler
 internal import Solver
+package import Tasks
 
 /// Looks for free slots elsewhere while steps wait in this node's queue: carries out what `RebalancePolicy` decides.
 package struct Rebalancer: Sendable {
     let waiting: WaitingSteps
     let slots: Slots
     let dialer: any PeerDialer
+    let clock: any NodeClock
+
+    package init(executor: Executor, dialer: any PeerDialer, clock: any NodeClock) {
+        (waiting, slots) = (executor.waiting, executor.slots)
+        self.dialer = dialer
+        self.clock = clock
+    }
 
     /// Looks until the task is cancelled; a node without a queue asks nobody.
     package func run() async {
         var relief = RebalancePolicy(node: dialer.selfID)
         for await _ in waiting.arrivals {
-            while waiting.hasMovable, (try? await Task.sleep(for: RebalancePolicy.period)) != nil {
+            while waiting.hasMovable, (try? await clock.sleep(for: RebalancePolicy.period)) != nil {
                 let peers = dialer.livePeers.filter { $0.slots > 0 }.map(SchedulerShell.known)
                 var event: RebalancePolicy.Event? = .due(waiting.movable, peers: peers)
                 while let next = event { event = await carryOut(relief.handle(next, at: waiting.now)) }

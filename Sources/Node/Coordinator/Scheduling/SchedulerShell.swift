@@ -1,40 +1,34 @@
+internal import ClusterCache
 internal import ClusterModel
-internal import Execution
+package import Execution
 internal import Gossip
 internal import LLB
 internal import OCI
-internal import Cluster
+package import Cluster
 internal import Scheduler
-internal import Snapshots
 internal import Solver
+package import Tasks
 
 /// Chooses nodes for segments: carries out what `PlacementQueue` decides.
-actor SchedulerShell {
-    private let dialer: any PeerDialer
-    private let snapshots: SnapshotStore
+package actor SchedulerShell {
+    private let dialer: any ClusterMembership
+    private let clock: any NodeClock
+    private let runner: any StepRunner
+    private let layers: any LayerStore
     private let slots: Slots
     private let steps: WaitingSteps
-    private let cluster: ClusterShell
-    private let fitness: RuntimeHealth
-    private let capabilities: LocalCapabilities
     private var queue: PlacementQueue
     private var count = 0
     /// Recent negative answers of `canPlace`: hundreds of waiting steps ask the same about hundreds of nodes.
-    private var unplaceable: (constraints: Set<PlacementConstraints>, since: ContinuousClock.Instant) = ([], .now)
+    private var unplaceable: (constraints: Set<PlacementConstraints>, since: Duration) = ([], .zero)
     /// Placements whose turn has not come.
     private var waiting: [PlacementID: CheckedContinuation<PlacementQueue.Order, Never>] = [:]
 
-    init(
-        dialer: any PeerDialer, snapshots: SnapshotStore, slots: Slots, steps: WaitingSteps, cluster: ClusterShell,
-        fitness: RuntimeHealth, capabilities: LocalCapabilities
-    ) {
+    /// `executor` is this node's, whose load and capabilities the scheduler reads.
+    package init(executor: Executor, dialer: any ClusterMembership, clock: any NodeClock) {
         self.dialer = dialer
-        self.snapshots = snapshots
-        self.slots = slots
-        self.steps = steps
-        self.cluster = cluster
-        self.fitness = fitness
-        self.capabilities = capabilities
+        self.clock = clock
+        (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
         queue = PlacementQueue(coordinator: dialer.selfID)
     }
 
@@ -42,7 +36,7 @@ actor SchedulerShell {
     ///
     /// `reported` are capabilities that nodes have reported directly; they replace those from gossip.
     func place(_ request: PlacementRequest, reported: [PeerID: NodeCapabilities] = [:]) async -> PlacementDecision? {
-        capabilities.refresh(for: request.constraints)
+        runner.refreshCapabilities(for: request.constraints)
         count += 1
         let id = PlacementID(number: count)
         var order = await next(for: id, after: .requested(id, request))
@@ -60,13 +54,13 @@ actor SchedulerShell {
     /// Says which of the constraints each node does not meet; nil if all nodes meet them.
     func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
         guard let text = constraints.explanation(among: [coordinator] + peers(reported)) else { return nil }
-        let stalled = cluster.upPeers.count - dialer.livePeers.count
+        let stalled = dialer.upPeers.count - dialer.livePeers.count
         return stalled > 0 ? text + "; nodes left out because transfers with them stall: \(stalled)" : text
     }
 
     /// Whether some node takes a vertex with these constraints; a negative answer may be `NodeWait.period` old.
     func canPlace(_ constraints: PlacementConstraints) -> Bool {
-        if .now - unplaceable.since >= NodeWait.period { unplaceable = ([], .now) }
+        if clock.elapsed - unplaceable.since >= NodeWait.period { unplaceable = ([], clock.elapsed) }
         guard !unplaceable.constraints.contains(constraints) else { return false }
         if constraints.canBePlaced(among: [coordinator] + peers([:])) { return true }
         unplaceable.constraints.insert(constraints)
@@ -75,15 +69,15 @@ actor SchedulerShell {
 
     /// Whether some node that is up allows the entitlement.
     nonisolated func isAllowed(_ entitlement: Entitlement) -> Bool {
-        capabilities.entitlements.contains(entitlement)
-            || cluster.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
+        runner.node.capabilities.entitlements.contains(entitlement)
+            || dialer.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
     }
 
     /// The platforms of this node, then those that only other nodes run.
     nonisolated var platforms: [Platform] {
         var seen: Set<Platform> = []
         let others = dialer.livePeers.map(Self.known).flatMap(\.allPlatforms).sorted { "\($0)" < "\($1)" }
-        return (capabilities.node.allPlatforms + others).filter { seen.insert($0).inserted }
+        return (runner.node.allPlatforms + others).filter { seen.insert($0).inserted }
     }
 
     private func peers(_ reported: [PeerID: NodeCapabilities]) -> [NodeInfo] {
@@ -135,17 +129,10 @@ actor SchedulerShell {
 
     private var coordinator: NodeInfo {
         let load = slots.current
-        var node = capabilities.node
-        (node.standing, node.running, node.queued) = (standing, load.running, load.queued)
+        var node = runner.node
+        node.standing = max(runner.condition, dialer.isDraining ? .draining : .well)
+        (node.running, node.queued) = (load.running, load.queued)
         return node
-    }
-
-    private var standing: NodeCondition {
-        if fitness.lack != nil { return .unable }
-        if cluster.isDraining { return .draining }
-        // That its loop was late says less of this node than its own slots do.
-        let isDiskLow = MachineSampler.diskFree(at: snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
-        return isDiskLow ? .strained : .well
     }
 
     static func known(_ member: Member) -> NodeInfo {
@@ -161,11 +148,9 @@ actor SchedulerShell {
 
     /// The offers that come in time, in the order of the question.
     private func offers(_ question: PlacementQuestion) async -> [Candidate] {
-        var here = question.includesCoordinator ? [ownOffer(question)] : []
-        if question.includesCoordinator, let step = question.step {
-            here[0].lendsSlot = await slots.wouldLend(to: step)
-            if let outlook = step.outlook { here[0].waitSeconds = await steps.expectedWait(of: outlook, for: slots) }
-        }
+        let here =
+            question.includesCoordinator
+            ? [await ownOffer(question.layers, primary: question.primary, step: question.step)] : []
         return here + (await Self.offers(of: question, dialer, within: PeerCalls.offerLimit))
     }
 
@@ -183,14 +168,42 @@ actor SchedulerShell {
         return answers.sorted { $0.0 < $1.0 }.compactMap(\.1)
     }
 
-    private func ownOffer(_ question: PlacementQuestion) -> Candidate {
+    /// Returns this node's offer for a step whose first `primary` layers are its primary input.
+    private nonisolated func ownOffer(_ wanted: [LayerDescriptor], primary: Int, step: SlotRequest?) async -> Candidate {
         let load = steps.load(of: slots)
-        let missing = question.layers.filter { !snapshots.contains($0.id) }
-        let input = question.layers.prefix(question.primary)
-        return Candidate(
+        let missing = wanted.indices.filter { !layers.contains(wanted[$0].id) }
+        var offer = Candidate(
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued,
-            bytesToPull: missing.totalBytes,
-            holdsPrimaryInput: !input.isEmpty && input.allSatisfy { snapshots.contains($0.id) })
+            bytesToPull: missing.map { wanted[$0] }.totalBytes,
+            holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, seeksSlots: steps.seeksSlots)
+        guard let step else { return offer }
+        // A rebalancer's query names no build.
+        if !step.build.rawValue.isEmpty { offer.lendsSlot = await slots.wouldLend(to: step) }
+        if let outlook = step.outlook { offer.waitSeconds = await steps.expectedWait(of: outlook, for: slots) }
+        return offer
+    }
+
+    /// Serves the peer service `offer`.
+    package nonisolated func serve(
+        _ request: Peerbuild_Peer_V1_OfferRequest
+    ) async throws -> Peerbuild_Peer_V1_OfferResponse {
+        guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
+            throw PeerCallError.malformed("\(request.layers.count) layers")
+        }
+        var step = SlotRequest(build: BuildID(request.group), priority: BuildPriority(code: request.priority))
+        if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
+        let offer = await ownOffer(try request.layers.map(PeerMessage.layer), primary: Int(request.primary), step: step)
+        var response = Peerbuild_Peer_V1_OfferResponse()
+        response.slots = UInt32(offer.slots)
+        response.running = UInt32(offer.running)
+        response.queued = UInt32(offer.queued)
+        response.draining = dialer.isDraining
+        response.missingBytes = offer.bytesToPull
+        response.holdsPrimary = offer.holdsPrimaryInput
+        response.seeksSlots = offer.seeksSlots
+        response.lendsSlot = offer.lendsSlot
+        if let wait = offer.waitSeconds { response.waitSeconds = wait }
+        return response
     }
 
     /// What the peer says that the segment would cost it; nil when it says nothing in time, or drains.

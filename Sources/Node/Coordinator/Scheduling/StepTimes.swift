@@ -21,7 +21,7 @@ package actor StepTimes {
     }
 
     /// A step of this home has run: its keeper hears of that later, or never.
-    nonisolated func tell(_ name: String, seconds: Double) {
+    package nonisolated func tell(_ name: String, seconds: Double) {
         jobs.start { [dialer] in
             let (name, members) = (RunTimeEstimates.coarse(name), dialer.livePeers.map(\.id) + [dialer.selfID])
             guard let keeper = EstimateOwners.keeper(of: name, among: members), keeper != dialer.selfID else { return }

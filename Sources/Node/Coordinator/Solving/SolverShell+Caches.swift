@@ -9,6 +9,7 @@ internal import Logging
 internal import OCI
 internal import Scheduler
 internal import Solver
+internal import Tasks
 internal import Telemetry
 
 /// Caches outside the cluster, as the solver wants them looked at and read.
@@ -21,7 +22,7 @@ extension SolverShell {
     private func surroundings(of id: VertexID) -> [Solver.View] { Solver.View.surroundings(of: id, in: solver) }
 
     /// The record of a key, wherever it is, even if its holder's digest has not arrived yet.
-    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, asksAll: true) }
+    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, asksAll: true, accepts: nil) }
 
     /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
     private func filter(for id: VertexID) -> RecordIndex.Filter {
@@ -99,12 +100,12 @@ extension SolverShell {
         _ progress: @escaping OperationContext.Progress
     ) async -> Executor.Loaded? {
         for imports in owners(of: id).flatMap(\.1.imports) {
-            let start = ContinuousClock.now
+            let start = clock.elapsed
             let loaded = await imports.load(id, name: vertex.name, at: dialer.selfID, progress: progress)
             guard !Task.isCancelled else { return nil }
             guard let loaded else { continue }
             await dispatcher.placer.downloaded(
-                bytes: loaded.bytes, seconds: (ContinuousClock.now - start) / .seconds(1))
+                bytes: loaded.bytes, seconds: (clock.elapsed - start) / .seconds(1))
             place.fulfil(loaded.place)
             return await recorded(FoundRecord(canonicalKey: key, result: loaded.result), of: id, vertex)
         }

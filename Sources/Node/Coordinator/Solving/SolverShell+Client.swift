@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 internal import Execution
 internal import Interfaces
 internal import Provenance
@@ -6,7 +6,7 @@ internal import Telemetry
 
 extension SolverShell {
     /// What the shell needs to know of a build that it solves for.
-    struct Client: Sendable {
+    package struct Client: Sendable {
         var identity: BuildIdentity
         var session: (any ClientSession)?
         var progress: BuildProgress
@@ -37,4 +37,9 @@ extension SolverShell {
         /// The nodes on which its steps were placed.
         var executors: Set<PeerID> = []
     }
+}
+
+extension SolverShell.Client {
+    /// A build without a client session, remote caches or limits.
+    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
 }

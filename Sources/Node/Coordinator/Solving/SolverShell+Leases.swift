@@ -52,13 +52,13 @@ extension SolverShell {
     /// Releases the leases of a build that has ended, and the coordinator's leases on what no other build needs.
     func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
         let buildOwner = BuildScope(build: build.rawValue, spans: nil).build
-        _ = records.lease(layers: [], releasing: [buildOwner])
+        _ = records.lease(layers: [], to: "", releasing: [buildOwner])
         guard !holders.isEmpty else { return }
         let (needed, done) = (neededLayers, Promise<Void>())
         // A job, because the task of a cancelled build can make no calls.
         jobs.start { [leases, owner = leaseOwner] in
             await withTaskGroup(of: Void.self) { group in
-                for holder in holders {
+                for holder in holders.sorted() {
                     group.addTask {
                         await leases.renew(
                             needed[holder]?.sorted() ?? [], at: [holder], owner: owner, releasing: [buildOwner, owner])
@@ -67,6 +67,6 @@ extension SolverShell {
             }
             done.fulfil(())
         }
-        _ = try? await withTimeLimit(Self.releaseTimeout) { try await done.value }
+        _ = try? await withTimeLimit(Self.releaseTimeout, clock: clock) { try await done.value }
     }
 }

@@ -1,16 +1,17 @@
 internal import Scheduler
 package import CacheMap
 package import Cluster
-internal import ClusterCache
+package import ClusterCache
 package import ClusterModel
 internal import Execution
 package import Interfaces
-internal import LLB
-internal import Logging
+package import LLB
+package import Logging
 package import OCI
 internal import Provenance
 internal import Snapshots
-internal import Solver
+package import Solver
+package import Tasks
 internal import Telemetry
 
 /// Drives the solver of a home node: carries its effects out and tells it what came of them.
@@ -23,9 +24,10 @@ package actor SolverShell {
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
 
-    let records: RecordIndex
-    let sources: SourceIdentification
-    private let contents: ContentDigests
+    let records: any RecordProvider
+    let layers: any LayerStore
+    let sources: any SourceResolver
+    let clock: any NodeClock
     let dispatcher: Dispatcher
     let jobs: TaskRegistry
     let dialer: any PeerDialer
@@ -33,14 +35,13 @@ package actor SolverShell {
     let logger: Logger
     private var isKeepingResults = false
 
-    init(
-        records: RecordIndex, sources: SourceIdentification, contents: ContentDigests, dispatcher: Dispatcher,
-        jobs: TaskRegistry,
-        dialer: any PeerDialer, leases: LeaseRenewal, logger: Logger
+    package init(
+        dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, dialer: any PeerDialer,
+        clock: any NodeClock, jobs: TaskRegistry, logger: Logger
     ) {
-        self.records = records
+        (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
         self.sources = sources
-        self.contents = contents
+        self.clock = clock
         self.dispatcher = dispatcher
         self.jobs = jobs
         self.dialer = dialer
@@ -49,9 +50,9 @@ package actor SolverShell {
     }
 
     /// Vertices and builds that are held now; both 0 when no build runs.
-    var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
+    package var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
 
-    func begin(_ client: Client) {
+    package func begin(_ client: Client) {
         let build = client.identity.id
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
@@ -79,7 +80,7 @@ package actor SolverShell {
     /// While there are builds, what they still come for stays with the peers that have it: a result may wait for another
     /// branch longer than a lease lasts.
     private func keepResults() async {
-        while !clients.isEmpty, (try? await Task.sleep(for: leases.period)) != nil {
+        while !clients.isEmpty, (try? await clock.sleep(for: leases.period)) != nil {
             await renewLeases()
         }
         isKeepingResults = false
@@ -88,7 +89,7 @@ package actor SolverShell {
     /// The build is over: what only it wanted is stopped, and its leases are released.
     ///
     /// If it has refreshed results, all live nodes know that when this returns.
-    func end(_ build: BuildID) async {
+    package func end(_ build: BuildID) async {
         let hasRefreshed = clients[build]?.refreshes == true
         let holders = leaseHolders(of: build)
         clients[build]?.crashes.close()
@@ -107,7 +108,7 @@ package actor SolverShell {
     }
 
     /// The tree of an edge, once it exists somewhere.
-    func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
+    package func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
         guard let client = clients[build] else { throw CancellationError() }
         let uncached = graph.vertices.filter(\.metadata.ignoreCache)
         clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
@@ -136,7 +137,7 @@ package actor SolverShell {
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
         guard let known = solver.settled(edge.vertex, for: build), known.isWhole else { return }
         let (record, key) = (known.record, known.record.canonicalKey)
-        guard records.local(key) == nil, record.result.outputs.allSatisfy({ $0.map(records.holds) ?? true }) else {
+        guard records.local(key) == nil, record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }) else {
             return
         }
         do {
@@ -219,8 +220,8 @@ package actor SolverShell {
             start(id) { await $0.digest(id, input, tree, selections) }
         case .run(let assignment): start(assignment.vertex) { await $0.run(assignment) }
         case .limit(let id, let seconds):
-            jobs.start {
-                guard (try? await Task.sleep(for: .seconds(seconds))) != nil else { return }
+            jobs.start { [clock] in
+                guard (try? await clock.sleep(for: .seconds(seconds))) != nil else { return }
                 await self.handle(.overdue(id))
             }
         case .cancel(let id): jobs.cancel(Self.name(of: id))
@@ -301,15 +302,13 @@ package actor SolverShell {
         feed.begin()
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
-        let held = LayerPins(contents.snapshots)
+        let held = LayerPins(layers)
         defer { held.release() }
         do {
             let reader = SourceReader(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
-            let identity = try await CoordinatorDiskFull.explaining("its sources", at: contents.snapshots.root) {
-                try await sources.identify(vertex, for: reader) { feed.status($0) }
-            }
+            let identity = try await sources.identify(vertex, for: reader) { feed.status($0) }
             handle(.sourceKeyed(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
@@ -334,7 +333,7 @@ package actor SolverShell {
         _ id: VertexID, _ input: Int, _ tree: Assignment.Input, _ selections: [ContentSelection]
     ) async {
         do {
-            let digest = try await contents.digest(tree, selections)
+            let digest = try await sources.digest(tree, selections)
             handle(.contentDigested(id, input: input, digest))
         } catch is LayersUnavailable {
             // Whoever held the tree is gone: it has to be made again before it can be digested.

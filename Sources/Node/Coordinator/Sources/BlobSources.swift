@@ -34,7 +34,7 @@ struct BlobReception: Sendable {
 extension SourceIdentification {
     func blob(
         _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
         let digest = try await BlobReception(images: images, layouts: layouts).receive(
             source.identifier, store: source.attrs["oci.store"] ?? "", reader.owner, progress)
         let attributes = try HTTPAttributes(attributes: source.attrs)

@@ -29,13 +29,13 @@ extension SourceIdentification {
 
     func repository(
         _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
         let found = try await repositories.identify(
             try GitRequest(identifier: source.identifier, attributes: source.attrs),
             context: OperationContext(session: reader.clients, progress: progress), sessions: reader.sessions)
         let key = try Self.key(of: found, source)
         repositories.remember(found, as: "\(key)")
-        return Identity(key: key)
+        return SourceIdentity(key: key)
     }
 
     private static func key(of revision: GitRevision, _ source: Pb_SourceOp) throws -> CacheKey {

@@ -17,12 +17,7 @@ internal import Synchronization
 /// Identifies sources at the home node, which has the client: what they are now, as a cache key.
 ///
 /// Directories, layouts and downloads come with their tree; images are named by digest and pulled where they are needed.
-struct SourceIdentification: Sendable {
-    struct Identity: Sendable {
-        var key: CacheKey
-        var result: VertexResult?
-    }
-
+struct SourceIdentification: SourceResolver {
     let images: RegistryImageSource
     let layouts: OCILayoutSource
     let downloads: HTTPSource
@@ -35,9 +30,21 @@ struct SourceIdentification: Sendable {
     /// Times that a tree may be collected when it has just been found.
     private static let findingsMax = 3
 
+    func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
+        try await contents.digest(tree, selections)
+    }
+
     func identify(
         _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
+        try await CoordinatorDiskFull.explaining("its sources", at: contents.snapshots.root) {
+            try await identity(of: vertex, for: reader, progress: progress)
+        }
+    }
+
+    private func identity(
+        of vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity {
         guard case .source(let source) = vertex.operation.op else {
             throw VertexFailure("invalid LLB: op \(vertex.digest) is no source")
         }
@@ -60,7 +67,7 @@ struct SourceIdentification: Sendable {
 
     private func image(
         _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ session: (any StepSession)?
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
         let reference = try Reference(parsing: name)
         let platform = vertex.platform ?? .host
         let limit = source.attrs["image.layerlimit"] ?? ""
@@ -68,13 +75,13 @@ struct SourceIdentification: Sendable {
         // Here, where the image still has the name that the build gave it.
         try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
-        return Identity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
+        return SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
     }
 
     private func directory(
         _ name: String, _ source: Pb_SourceOp, _ reader: SourceReader,
         _ progress: @escaping OperationContext.Progress
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
         guard let session = reader.owner else {
             throw VertexFailure("no local sources enabled: the build has no client session")
         }
@@ -134,10 +141,10 @@ struct SourceIdentification: Sendable {
     }
 
     /// A tree that is here, keyed by its content, and by the time of its files if there is one.
-    func contentIdentity(of chain: LayerChain, kind: String, time: Int64? = nil) throws -> Identity {
+    func contentIdentity(of chain: LayerChain, kind: String, time: Int64? = nil) throws -> SourceIdentity {
         let digest = try contents.digest(chain, [ContentSelection(path: "/")])
         let identity = [digest.description] + (time.map { [String($0)] } ?? [])
-        return Identity(
+        return SourceIdentity(
             key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity),
             result: VertexResult(outputs: [chain], holders: [dialer.selfID]))
     }
@@ -145,7 +152,7 @@ struct SourceIdentification: Sendable {
     private func layout(
         _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceReader,
         _ progress: @escaping OperationContext.Progress
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
         guard let session = reader.owner, let digest = Reference.layoutDigest(name) else {
             throw VertexFailure("oci-layout://\(name) needs a client session and a digest after @")
         }
@@ -161,7 +168,7 @@ struct SourceIdentification: Sendable {
             for case let chain? in record.result.outputs {
                 await layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
             }
-            return Identity(key: key, result: record.result)
+            return SourceIdentity(key: key, result: record.result)
         }
         let attributes = try ImageAttributes(attributes: source.attrs)
         let chain = try await kept(for: reader, progress) {
@@ -171,12 +178,12 @@ struct SourceIdentification: Sendable {
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
         try await records.add(
             FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)
-        return Identity(key: key, result: result)
+        return SourceIdentity(key: key, result: result)
     }
 
     private func download(
         _ source: Pb_SourceOp, _ reader: SourceReader, _ progress: @escaping OperationContext.Progress
-    ) async throws -> Identity {
+    ) async throws -> SourceIdentity {
         let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
         let file = try await downloads.resolve(
             source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),

@@ -2,7 +2,7 @@ internal import ClusterCache
 internal import Interfaces
 
 /// The clients for whom a source is read.
-struct SourceReader: Sendable {
+package struct SourceReader: Sendable {
     /// The session that has the directory, layout or upload; nil when the build came without one.
     var owner: (any ClientSession)?
     /// Everybody who waits for the source: whose logins and secrets may be used; nil when no build has a session.

@@ -6,6 +6,7 @@ internal import Interfaces
 internal import Scheduler
 internal import Solver
 internal import Synchronization
+internal import Tasks
 
 /// Keeps a run known to whoever arbitrates its key, for as long as it lasts.
 ///
@@ -68,7 +69,7 @@ struct ClaimRenewal: Sendable {
         let forgotten = Forgotten(signal)
         return await withTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
-            group.addTask { while (try? await Task.sleep(for: lookPeriod)) != nil { signal.yield() } }
+            group.addTask { while (try? await claims.dialer.clock.sleep(for: lookPeriod)) != nil { signal.yield() } }
             group.addTask { await forgotten.watch(first, 0) }
             var (kept, count) = ([0: first], 1)
             for await _ in signals {
@@ -79,11 +80,11 @@ struct ClaimRenewal: Sendable {
                     kept[count] = claim
                     group.addTask { [count] in await forgotten.watch(claim, count) }
                     count += 1
-                case .outcome(.record(let record)): return .claims(Array(kept.values), record)
+                case .outcome(.record(let record)): return .claims(kept.sorted { $0.key < $1.key }.map(\.value), record)
                 case .outcome(.failed), nil: continue
                 }
             }
-            return .claims(Array(kept.values), nil)
+            return .claims(kept.sorted { $0.key < $1.key }.map(\.value), nil)
         }
     }
 

@@ -20,6 +20,8 @@ package actor ClaimServer {
     private var waiting: [ClaimID: AsyncStream<Reply>.Continuation] = [:]
     private var count: UInt64 = 0
 
+    package init() {}
+
     /// Claims a key.
     ///
     /// The stream gives the grant, or the outcome of whoever had it, and meanwhile the node that has it; it ends without

@@ -6,6 +6,7 @@ internal import Cluster
 internal import Interfaces
 internal import Solver
 internal import Synchronization
+internal import Tasks
 
 /// Waits for the right to execute a key, and shows meanwhile what the node that has it does.
 struct ClaimWaiter: Sendable {
@@ -52,7 +53,7 @@ struct ClaimWaiter: Sendable {
                     answer = value
                     if case .outcome = value, listening.isOn.withLock(\.self) {
                         group.addTask {
-                            try await Task.sleep(for: Self.farewellLimit)
+                            try await dialer.clock.sleep(for: Self.farewellLimit)
                             return .late
                         }
                         continue
@@ -69,9 +70,9 @@ struct ClaimWaiter: Sendable {
         _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ listening: Listening
     ) async {
         let reason = "\(StepTrail.followingWait), which runs this step on \(dialer.name(of: holder))"
-        try? await WaitNotice.during(reason, observer.progress) { _ in
+        try? await WaitNotice.during(reason, observer.progress, clock: dialer.clock) { _ in
             while listening.holder.withLock(\.self) == holder, try await !join(execution, at: holder, observer, listening) {
-                try await Task.sleep(for: Self.retryDelay)
+                try await dialer.clock.sleep(for: Self.retryDelay)
             }
         }
     }

@@ -118,7 +118,7 @@ struct Claims: Sendable {
                     })
                 while true {
                     switch try await stream.receive(Peerbuild_Peer_V1_ClaimReply.self).reply {
-                    case .granted: return .granted(Self.claim(on: stream, of: arbiter))
+                    case .granted: return .granted(claim(on: stream, of: arbiter))
                     case .holder(let node):
                         isHeld = true
                         heldBy(PeerID(rawValue: node))
@@ -133,7 +133,7 @@ struct Claims: Sendable {
                 }
             } catch {
                 stream.reset()
-                if isHeld { try await Task.sleep(for: Self.holderPrecedence) }
+                if isHeld { try await dialer.clock.sleep(for: Self.holderPrecedence) }
                 throw Task.isCancelled ? CancellationError() : error
             }
         } onCancel: {
@@ -141,7 +141,7 @@ struct Claims: Sendable {
         }
     }
 
-    private static func claim(on stream: any PeerStream, of arbiter: PeerID) -> Claim {
+    private func claim(on stream: any PeerStream, of arbiter: PeerID) -> Claim {
         Claim(
             arbiter: arbiter,
             finish: { outcome in
@@ -154,7 +154,7 @@ struct Claims: Sendable {
                 // If the arbiter is gone, nobody waits there.
                 try? await stream.send(message)
                 await stream.finish()
-                try? await withTimeLimit(farewellLimit, orThrow: PeerCallError.ended) {
+                try? await withTimeLimit(Self.farewellLimit, orThrow: PeerCallError.ended, clock: dialer.clock) {
                     try await withTaskCancellationHandler {
                         // The arbiter ends its side when it has the outcome; a reset before that could lose it.
                         while try await stream.receive() != nil {}

@@ -183,6 +183,7 @@ struct OrphanedRuns: Sendable {
 
     let jobs: TaskRegistry
     let logger: Logger
+    let clock: any NodeClock
     var graceTime = Self.graceTime
     var list = OrphanList()
 
@@ -192,9 +193,9 @@ struct OrphanedRuns: Sendable {
             "the home node of a step is gone; the step goes on for a while, as its build may come back",
             metadata: ["step": "\(step)", "seconds": "\(graceTime.components.seconds)"])
         list.runs.withLock { $0.append((build, run, vigil)) }
-        jobs.start(for: .current) { [graceTime, logger, list] in
+        jobs.start(for: .current) { [graceTime, logger, clock, list] in
             defer { list.runs.withLock { $0.removeAll { $0.run === run && $0.vigil == vigil } } }
-            _ = try? await withTimeLimit(graceTime) { await run.waitUntilEnded() }
+            _ = try? await withTimeLimit(graceTime, clock: clock) { await run.waitUntilEnded() }
             guard run.giveUp(vigil), !Task.isCancelled else { return }
             logger.warning(
                 "no build has come back for a step whose home is gone; it is stopped, and a later build runs it anew",

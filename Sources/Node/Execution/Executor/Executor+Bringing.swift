@@ -4,6 +4,7 @@ internal import ClusterModel
 package import Interfaces
 internal import Scheduler
 package import Solver
+internal import Tasks
 
 /// Results that caches outside the cluster have.
 extension Executor {
@@ -43,7 +44,7 @@ extension Executor {
             case .look: effect = course.handle(.looked(await accepted(records.local(key))))
             case .claim(let rejected):
                 let reason = "waiting for another node, which runs this step or loads its result"
-                let answer = try await WaitNotice.during(reason, progress) { _ in
+                let answer = try await WaitNotice.during(reason, progress, clock: clock) { _ in
                     await acquire(key, rejecting: rejected, for: patience)
                 }
                 try Task.checkCancellation()
@@ -70,7 +71,7 @@ extension Executor {
         await withTaskGroup(of: ClaimAnswer?.self) { [claims] group in
             group.addTask { try? await claims.acquire(key, rejecting: rejected) }
             group.addTask {
-                try? await Task.sleep(for: patience)
+                try? await clock.sleep(for: patience)
                 return nil
             }
             let first = await group.next() ?? nil

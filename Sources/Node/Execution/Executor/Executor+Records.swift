@@ -4,6 +4,7 @@ internal import ClusterCache
 internal import ClusterModel
 internal import Interfaces
 internal import Solver
+internal import Tasks
 
 /// The records that an execution may take instead of running, and the one that it makes.
 extension Executor {
@@ -18,7 +19,7 @@ extension Executor {
 
     /// Stores the outputs of a run with their lineage, and announces them.
     func record(_ outputs: [LayerChain?], of execution: StepRequest, seconds: Double) async throws -> FoundRecord {
-        let (key, now) = (execution.commonKey ?? execution.key, UnixTime.now())
+        let (key, now) = (execution.commonKey ?? execution.key, clock.unixNanoseconds)
         var lineage = execution.lineage
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             lineage[key] = run

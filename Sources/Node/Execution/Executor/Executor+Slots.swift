@@ -7,6 +7,7 @@ internal import Logging
 internal import Scheduler
 internal import Solver
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 internal import Worker
 
@@ -48,10 +49,10 @@ extension Executor {
         _ request: SlotRequest, _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepShare) async throws -> T
     ) async throws -> T? {
-        let (asked, wait) = (clock.now, Span.begin("wait for a slot"))
+        let (asked, wait) = (clock.elapsed, Span.begin("wait for a slot"))
         return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
             wait?.end()
-            counters.meters.note { $0.queueWaits.add(clock.now - asked) }
+            counters.meters.note { $0.queueWaits.add(clock.elapsed - asked) }
             let report = MemoryReport()
             // In a spare slot it gets more processor time than all slots together, if it can use that much.
             let share = StepShare(processorWeight: isSpare ? slots.count + 1 : 1) { use in

@@ -1,46 +1,41 @@
 internal import CacheMap
-internal import CacheRecords
-internal import Cluster
+package import Cluster
 package import ClusterCache
 internal import ClusterModel
 internal import Foundation
-internal import GitSource
-package import ImageSource
 internal import Interfaces
 internal import LLB
-internal import Logging
+package import Logging
 internal import OCI
 internal import Scheduler
 internal import Solver
+package import Tasks
 internal import Telemetry
-package import Worker
+internal import Worker
 
 /// Runs vertices on this node: claim, inputs, slot, operation, record.
 ///
 /// The order matters. The claim comes first, so that waiting for somebody else's run takes no slot and pulls nothing.
 /// Inputs are pulled before the slot is taken. The record is durable before anybody hears of it.
 package struct Executor: Sendable {
-    package let steps: ContainerExecutor
-    let files: FileOperations
-    package let images: RegistryImageSource
-    let repositories: GitSource
-    let records: RecordIndex
-    let claims: Claims
-    let fetcher: LayerFetcher
-    package let prefetcher: Prefetcher
-    let slots: Slots
+    /// The limit of concurrent file operations, which wait for the disk half of their time.
+    private static let fileOperationsMax = 2 * CPULimit.count
+
+    package let runner: any StepRunner
+    package let layers: any LayerStore
+    package let records: any RecordProvider
+    package let slots: Slots
     /// For operations that change files and run no step: more at once than disks and processors take would only keep
     /// everybody else waiting.
     let fileSlots: Slots
-    let fitness: RuntimeHealth
-    package let capabilities: LocalCapabilities
+    let claims: Claims
     let dialer: any PeerDialer
     let counters: RuntimeCounters
     let jobs: TaskRegistry
     /// Steps under a claim, for whoever else waits for them.
     let runs = SharedRuns()
     /// Steps that have no slot yet.
-    package let waiting = WaitingSteps()
+    package let waiting: WaitingSteps
     /// Streams on which others run steps for this node.
     package let parting = DetachableStreams()
     /// Steps that go on without a home.
@@ -48,8 +43,27 @@ package struct Executor: Sendable {
     /// Takes steps of other homes off this node.
     package let evictions = Evictions()
     let logger: Logger
-    let disk: GarbageCollector
-    let clock = ContinuousClock()
+    let clock: any NodeClock
+
+    package init(
+        runner: any StepRunner, layers: any LayerStore, records: any RecordProvider, slots: Slots,
+        claimServer: ClaimServer, dialer: any PeerDialer, clock: any NodeClock, counters: RuntimeCounters,
+        jobs: TaskRegistry, logger: Logger
+    ) {
+        self.runner = runner
+        self.layers = layers
+        self.records = records
+        self.slots = slots
+        self.dialer = dialer
+        self.clock = clock
+        self.counters = counters
+        self.jobs = jobs
+        self.logger = logger
+        claims = Claims(board: claimServer, dialer: dialer, logger: logger)
+        fileSlots = Slots(
+            count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
+        waiting = WaitingSteps(clock: clock)
+    }
 
     /// Runs vertices on other nodes.
     package var remote: RemoteExecution { RemoteExecution(dialer: dialer, parting: parting, jobs: jobs) }
@@ -68,7 +82,7 @@ package struct Executor: Sendable {
             switch effect {
             case .look: effect = course.handle(.looked(usable(records.local(execution.key), for: execution)))
             case .claim(let rejected):
-                if case .exec = execution.operation.op { steps.warmUp() }
+                if case .exec = execution.operation.op { runner.warmUp() }
                 let answer = try await Span.around("claim") {
                     try await following.acquire(for: execution, rejecting: rejected, observer)
                 }
@@ -98,7 +112,7 @@ package struct Executor: Sendable {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here: each run has a job of its own.
         let name = "run \(execution.key) \(UUID())"
-        let orphans = OrphanedRuns(jobs: jobs, logger: logger, list: orphans)
+        let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
             orphaned: { [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, vigil in
@@ -170,66 +184,27 @@ package struct Executor: Sendable {
     private func run(
         _ execution: StepRequest, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
-        guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
-        let admitted = clock.now
         let tally = TransferTally()
-        // What it reads and makes: until its outcome is there, also while room is made for another attempt.
-        let held = LayerPins(fetcher.snapshots)
+        // Pins the inputs and outputs until the outcome is known, also while GC frees space for another attempt.
+        let held = LayerPins(layers)
         defer { held.release() }
         return try await TransferTally.$current.withValue(tally) {
-            do {
-                return try await DamagedData.retrying { _ in
-                    try await disk.makingRoom(observer.progress) {
-                        do { return try await run(execution, in: held, observer, tally) } catch let move as WaitingSteps.GivenBack {
-                            return .givenBack(for: move.node)
-                        }
-                    }
+            try await runner.supervise(execution, observer) {
+                do {
+                    return try await run(execution, in: held, observer, tally)
+                } catch let move as WaitingSteps.GivenBack {
+                    return .givenBack(for: move.node)
+                } catch let full as Slots.Full {
+                    let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
+                    return .failed(VertexFailure(text, blame: .unclear))
                 }
-            } catch let error as CancellationError {
-                throw error
-            } catch let full as Slots.Full {
-                let text =
-                    "\(full.waiting) steps wait at this node already, which takes no more; add nodes, or build later"
-                return .failed(VertexFailure(text, blame: .unclear))
-            } catch {
-                try Task.checkCancellation()
-                if await capabilities.lostNetwork(during: execution, since: admitted, error) { return rejection }
-                return .failed(await failure(error, of: execution))
             }
         }
-    }
-
-    private var rejection: StepRequest.Outcome { .rejected(capabilities.node.capabilities) }
-
-    /// A failure with whose fault it is: what the error leaves open an empty container tells.
-    private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
-        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: FailureCause(of: error))
-        execution.leftovers?.add(to: &failure, holder: dialer.selfID)
-        if await disk.isForWantOfRoom(error) {
-            failure.message += "; without what it wrote, \(await disk.shortage)"
-        }
-        guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
-        let lack = await fitness.check()
-        guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
-        if let lack {
-            failure.blame = .node(lack.fault)
-        } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,
-            step.security == .sandbox
-        {
-            // The same container runs with another program in it.
-            failure.blame = .work
-        }
-        return failure
     }
 
     private func run(
         _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferTally
     ) async throws -> StepRequest.Outcome {
-        // A device may be sought at many nodes, which need no inputs to say that they lack it.
-        if case .exec(let step) = execution.operation.op {
-            try steps.checkDevices(
-                of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
-        }
         var execution = execution
         // Before the step reads anything: an invalidation that arrives later applies to this run too.
         if !execution.refreshes {
@@ -237,23 +212,16 @@ package struct Executor: Sendable {
                 execution.generation, records.invalidations.table[execution.key]?.generation ?? 0)
         }
         let lost = try await waiting.arriving(execution) {
-            try await Span.around("fetch inputs") { try await fetchInputs(of: &execution, in: held, observer, tally) }
+            try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
         }
         if let lost { return .inputLost(lost) }
         let ready = execution
         let (outputs, seconds) = try await inQueue(ready, observer) { share in
-            try await WaitNotice.during(
-                "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", observer.progress
-            ) { _ in await disk.makeRoom() }
+            try await runner.waitForDiskSpace(observer.progress)
             observer.started()
-            let start = clock.now
-            let outputs = try await Span.around("run") {
-                try await fetcher.integrity.reading(
-                    ready.inputs.flatMap(\.chain.layers), for: [ready.key, ready.commonKey].compactMap(\.self),
-                    verifyingContextsOf: ready.ignoresCache ? ready.build.id : nil
-                ) { try await operate(ready, observer, share) }
-            }
-            return (outputs, (clock.now - start).inSeconds)
+            let start = clock.elapsed
+            let outputs = try await Span.around("run") { try await runner.run(ready, observer, share) }
+            return (outputs, (clock.elapsed - start).inSeconds)
         }
         _ = held.hold(outputs.layers.map(\.id))
         counters.add(\.verticesExecuted, 1)
@@ -272,88 +240,6 @@ package struct Executor: Sendable {
                 return try await body(share)
             }
         }
-    }
-
-    /// Carries out the operation on inputs that are on this node.
-    private func operate(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
-    ) async throws -> [LayerChain?] {
-        var context = OperationContext(
-            session: execution.session, build: execution.build, log: observer.log,
-            progress: observer.progress)
-        context.ignoresCache = execution.refreshes
-        context.resetMounts = execution.resetMounts
-        context.leaveBehind = execution.leftovers?.taker
-        context.diskLimit = await disk.stepLimit
-        let inputs = execution.inputs.map(\.chain)
-        let operation = execution.operation
-        switch operation.op {
-        case .exec(let exec):
-            observer.beginAttempt(on: dialer.selfID, named: dialer.name(of: dialer.selfID))
-            return try await steps.execute(
-                exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
-                inputs: inputs, context: context, share: share)
-        case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
-        case .merge(let merge):
-            return [try await MergeOperation.execute(merge, inputs: inputs, snapshots: fetcher.snapshots)]
-        case .diff(let diff):
-            return [try await DiffOperation.execute(diff, inputs: inputs, snapshots: fetcher.snapshots)]
-        case .source(let source) where source.identifier.hasPrefix("git://"):
-            return [try await repository(source, context)]
-        case .source(let source): return [try await image(source, operation, context)]
-        case .passthrough(let passthrough): return passthrough.outputs.map { inputs[Int($0)] }
-        case .build, nil:
-            throw OperationError.unsupported("the op \"\(execution.name)\" is of a kind that nodes do not run")
-        }
-    }
-
-    private func repository(_ source: Pb_SourceOp, _ context: OperationContext) async throws -> LayerChain {
-        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-        guard let revision = GitRevision(foundIn: source.attrs) else {
-            throw OperationError.unsupported("source \"\(source.identifier)\" came without its commit")
-        }
-        let chain = try await repositories.tree(request, revision, context: context)
-        records.noteUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
-        return chain
-    }
-
-    private func image(
-        _ source: Pb_SourceOp, _ operation: Pb_Op, _ context: OperationContext
-    ) async throws -> LayerChain {
-        let prefix = "docker-image://"
-        guard source.identifier.hasPrefix(prefix) else {
-            throw OperationError.unsupported("source \"\(source.identifier)\" is read at the home node only")
-        }
-        let platform =
-            operation.hasPlatform && !operation.platform.architecture.isEmpty ? Platform(operation.platform) : .host
-        return try await images.fetch(
-            try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
-            attributes: try ImageAttributes(attributes: source.attrs), credentials: SessionCredentials(context.session),
-            isAdmitted: true, progress: context.progress)
-    }
-
-    /// Brings here what the step reads; the index of an input that nobody gives any more, if there is one.
-    private func fetchInputs(
-        of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ tally: TransferTally
-    ) async throws -> Int? {
-        let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
-        var aside: [SnapshotSelection] = []
-        for (index, input) in execution.inputs.enumerated() {
-            do {
-                let reading = SnapshotSelection(tree: input, selections: reads[index])
-                aside += await prefetcher.giveWay(to: input.chain.layers.map(\.id))
-                tally.add(prefetcher.claim(input.chain))
-                execution.inputs[index].chain = try await WaitNotice.during(
-                    "fetching the step's inputs from other nodes", observer.progress
-                ) { _ in try await fetcher.hold(reading, in: held) }
-            } catch let error as LayersUnavailable {
-                logger.warning("an input is lost", metadata: ["step": "\(execution.name)", "error": "\(error)"])
-                prefetcher.add(aside)
-                return index
-            }
-        }
-        prefetcher.add(aside + execution.prefetch)
-        return nil
     }
 
     /// Says when the layers that this run made were made.

@@ -83,7 +83,7 @@ package struct RemoteExecution: Sendable {
     /// Ends a stream so that its step goes on for a while, as if the link had broken.
     private func leaveRunning(_ stream: any PeerStream) {
         jobs.start {
-            _ = try? await withTimeLimit(Self.farewellLimit) {
+            _ = try? await withTimeLimit(Self.farewellLimit, clock: dialer.clock) {
                 try await stream.send([1])
                 await stream.finish()
                 // A reset could overtake the message.

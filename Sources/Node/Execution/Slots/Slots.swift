@@ -3,6 +3,7 @@ internal import Interfaces
 package import Scheduler
 internal import Solver
 internal import Synchronization
+package import Tasks
 
 /// The right to do one kind of work, such as to run steps, a bounded number at a time: carries out what `SlotQueue` decides.
 package actor Slots {
@@ -33,17 +34,18 @@ package actor Slots {
     private var tickets = 0
     /// `queue.holders` until the next event: thousands of waiting requests ask for it.
     private var knownHolders: [BuildID]?
-    private let origin = ContinuousClock.now
+    private let clock: any NodeClock
     private let memory: (@Sendable () -> StepMemory?)?
     private var memoryReadAt: MonotonicInstant?
     private let load = Mutex((running: 0, queued: 0))
 
     /// `memory` tells how much all the work holds and may have; without it memory does not count.
     package init(
-        count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault,
+        count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault, clock: any NodeClock,
         memory: (@Sendable () -> StepMemory?)? = nil
     ) {
         self.count = count
+        self.clock = clock
         self.memory = memory
         // Placement gives a node without slots no step.
         queue = SlotQueue(slots: max(1, count), spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
@@ -94,7 +96,7 @@ package actor Slots {
     /// Tells the reason of a wait whenever it changes, until the task is cancelled.
     private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
         var shown: (wait: SlotWait, holders: [BuildID], since: MonotonicInstant)?
-        while (try? await Task.sleep(for: WaitNotice.patience)) != nil {
+        while (try? await clock.sleep(for: WaitNotice.patience)) != nil {
             // Only waiting steps gain from the passing of time, so they are the queue's alarm clock.
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
@@ -115,7 +117,7 @@ package actor Slots {
         return holders
     }
 
-    private var now: MonotonicInstant { .zero + origin.duration(to: .now) }
+    private var now: MonotonicInstant { .zero + clock.elapsed }
 
     private func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
         // A step on an empty node starts whatever the memory is.

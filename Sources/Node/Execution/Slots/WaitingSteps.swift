@@ -5,6 +5,7 @@ internal import Interfaces
 package import Scheduler
 package import Solver
 internal import Synchronization
+internal import Tasks
 
 /// The steps on this node that have no slot yet: they fetch their inputs, or stand in the queue.
 package final class WaitingSteps: Sendable {
@@ -30,12 +31,15 @@ package final class WaitingSteps: Sendable {
     package let arrivals: AsyncStream<Void>
     private let signal: AsyncStream<Void>.Continuation
     private let state = Mutex(State())
-    private let origin = ContinuousClock.now
+    private let clock: any NodeClock
 
-    init() { (arrivals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1)) }
+    init(clock: any NodeClock) {
+        self.clock = clock
+        (arrivals, signal) = AsyncStream.makeStream(bufferingPolicy: .bufferingNewest(1))
+    }
 
     /// The time on the clock of `movable`.
-    package var now: MonotonicInstant { .zero + (ContinuousClock.now - origin) }
+    package var now: MonotonicInstant { .zero + clock.elapsed }
 
     /// Steps in the queue that may run elsewhere, the oldest first.
     package var movable: [RebalancePolicy.Step] { state.withLock { $0.movable.map(\.step) } }

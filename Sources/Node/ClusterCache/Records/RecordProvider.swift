@@ -1,0 +1,37 @@
+package import CacheMap
+package import ClusterModel
+package import OCI
+package import Solver
+package import Telemetry
+
+/// The cache records as the executor and the solver shell use them: `RecordIndex`, or a simulated index.
+///
+/// `RecordIndex` documents the members.
+package protocol RecordProvider: Sendable {
+    associatedtype InvalidationSource: InvalidationProvider
+
+    var invalidations: InvalidationSource { get }
+    var meters: Meters { get }
+
+    func local(_ key: CacheKey) -> FoundRecord?
+    func find(_ key: CacheKey, asksAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord?
+    func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord?
+    func isValid(_ record: FoundRecord) -> Bool
+
+    func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
+    func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws
+    func add(alias: CacheKey, reads: Lineage, to key: CacheKey) async throws
+
+    func retain(_ layers: [Digest], for owner: String)
+    func lease(layers: [Digest], to owner: String, releasing released: [String]) -> [Digest]
+}
+
+/// A node's replica of the invalidation table: `Invalidations`, which documents the members, or a simulated one.
+package protocol InvalidationProvider: Sendable {
+    var table: InvalidationTable { get }
+
+    func nextGeneration() -> Int64
+    func apply(_ entries: [Invalidation]) async
+    func publish(_ entries: [Invalidation]) async
+    func flush() async
+}

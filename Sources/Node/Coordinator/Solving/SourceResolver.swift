@@ -1,0 +1,30 @@
+package import CacheMap
+package import Interfaces
+package import LLB
+package import OCI
+package import Solver
+
+/// Resolves sources and computes content digests for the solver: `SourceIdentification`, or a simulated resolver.
+package protocol SourceResolver: Sendable {
+    /// Checks that the build's client may read the images and repositories of the graph.
+    func admit(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws
+    /// Resolves a source to its cache key.
+    func identify(
+        _ vertex: Vertex, for reader: SourceReader, progress: @escaping OperationContext.Progress
+    ) async throws -> SourceIdentity
+    /// Returns the vertex with its image or Git reference pinned to the version that `key` identifies.
+    func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex
+    /// Computes the content digest of parts of a snapshot; throws `LayersUnavailable` if no holder answers.
+    func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest
+}
+
+/// The cache key of a source, with its snapshot if the coordinator has read it.
+package struct SourceIdentity: Sendable {
+    var key: CacheKey
+    var result: VertexResult?
+
+    package init(key: CacheKey, result: VertexResult? = nil) {
+        self.key = key
+        self.result = result
+    }
+}

@@ -1,0 +1,41 @@
+package import Cluster
+package import ClusterCache
+package import ClusterModel
+package import Interfaces
+package import OCI
+package import Scheduler
+package import Worker
+
+/// The part of running a step that touches the machine: `WorkerStepRunner`, or a simulated machine.
+///
+/// `Executor` decides whether and when a step runs, and calls this to do the work.
+package protocol StepRunner: Sendable {
+    /// The description of this node, without its load and condition.
+    var node: NodeInfo { get }
+    /// The condition of the container runtime and the disk; never `draining`.
+    var condition: NodeCondition { get }
+
+    /// Detects capabilities again if the constraints depend on them.
+    func refreshCapabilities(for constraints: PlacementConstraints)
+    /// Whether the client has registry credentials for the image; true if it does not answer.
+    func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool
+    /// Prepares for an exec step while its claim is pending.
+    func warmUp()
+    /// Starts fetching snapshots that later steps will read.
+    func prefetch(_ snapshots: [SnapshotSelection])
+
+    /// Checks the step's constraints, then calls `attempt`, and again after a full disk or damaged data.
+    ///
+    /// Every error other than cancellation becomes an outcome that names its cause.
+    func supervise(
+        _ step: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
+    ) async throws -> StepRequest.Outcome
+    /// Fetches and pins the step's inputs; returns the index of an input that no node delivers, if any.
+    func fetchInputs(
+        of step: inout StepRequest, in pins: LayerPins, _ observer: StepRequest.Observer
+    ) async throws -> Int?
+    /// Waits until GC has freed enough disk space for a step.
+    func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws
+    /// Runs the operation on inputs that are on this node, and returns its outputs.
+    func run(_ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare) async throws -> [LayerChain?]
+}

@@ -1,0 +1,190 @@
+internal import CacheRecords
+package import Cluster
+package import ClusterCache
+package import ClusterModel
+internal import GitSource
+internal import ImageSource
+package import Interfaces
+internal import LLB
+internal import Logging
+package import OCI
+package import Scheduler
+internal import Snapshots
+internal import Solver
+package import Worker
+
+/// Runs steps with this node's containers, file operations and sources.
+package struct WorkerStepRunner: StepRunner {
+    package let steps: ContainerExecutor
+    let files: FileOperations
+    let images: RegistryImageSource
+    let repositories: GitSource
+    let records: RecordIndex
+    var fetcher: LayerFetcher
+    var prefetcher: Prefetcher
+    let disk: GarbageCollector
+    let fitness: RuntimeHealth
+    package let capabilities: LocalCapabilities
+    let dialer: any PeerDialer
+    let logger: Logger
+
+    package var node: NodeInfo { capabilities.node }
+
+    package var condition: NodeCondition {
+        if fitness.lack != nil { return .unable }
+        // Stalls of the event loop are ignored here: this node's own slots describe its load better.
+        let isDiskLow = MachineSampler.diskFree(at: fetcher.snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
+        return isDiskLow ? .strained : .well
+    }
+
+    package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
+
+    package func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool {
+        (try? await images.hasLogin(for: image, credentials: SessionCredentials(session))) ?? true
+    }
+
+    package func warmUp() { steps.warmUp() }
+
+    package func prefetch(_ snapshots: [SnapshotSelection]) { prefetcher.add(snapshots) }
+
+    package func supervise(
+        _ execution: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
+    ) async throws -> StepRequest.Outcome {
+        guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
+        let admitted = ContinuousClock.now
+        do {
+            // A device may be sought at many nodes, which need no inputs to say that they lack it.
+            if case .exec(let step) = execution.operation.op {
+                try steps.checkDevices(
+                    of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
+            }
+            return try await DamagedData.retrying { _ in try await disk.makingRoom(observer.progress, for: attempt) }
+        } catch let error as CancellationError {
+            throw error
+        } catch {
+            try Task.checkCancellation()
+            if await capabilities.lostNetwork(during: execution, since: admitted, error) { return rejection }
+            return .failed(await failure(error, of: execution))
+        }
+    }
+
+    private var rejection: StepRequest.Outcome { .rejected(capabilities.node.capabilities) }
+
+    /// A failure with whose fault it is: what the error leaves open an empty container tells.
+    private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
+        var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: FailureCause(of: error))
+        execution.leftovers?.add(to: &failure, holder: dialer.selfID)
+        if await disk.isForWantOfRoom(error) {
+            failure.message += "; without what it wrote, \(await disk.shortage)"
+        }
+        guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
+        let lack = await fitness.check()
+        guard failure.blame == .unclear, case .exec(let step) = execution.operation.op else { return failure }
+        if let lack {
+            failure.blame = .node(lack.fault)
+        } else if case OperationError.notStarted = error, execution.resources == nil, step.network == .unset,
+            step.security == .sandbox
+        {
+            // The same container runs with another program in it.
+            failure.blame = .work
+        }
+        return failure
+    }
+
+    package func fetchInputs(
+        of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
+    ) async throws -> Int? {
+        let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
+        var aside: [SnapshotSelection] = []
+        for (index, input) in execution.inputs.enumerated() {
+            do {
+                let reading = SnapshotSelection(tree: input, selections: reads[index])
+                aside += await prefetcher.giveWay(to: input.chain.layers.map(\.id))
+                let prefetched = prefetcher.claim(input.chain)
+                TransferTally.current?.add(prefetched)
+                execution.inputs[index].chain = try await WaitNotice.during(
+                    "fetching the step's inputs from other nodes", observer.progress
+                ) { _ in try await fetcher.hold(reading, in: held) }
+            } catch let error as LayersUnavailable {
+                logger.warning("an input is lost", metadata: ["step": "\(execution.name)", "error": "\(error)"])
+                prefetcher.add(aside)
+                return index
+            }
+        }
+        prefetcher.add(aside + execution.prefetch)
+        return nil
+    }
+
+    package func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws {
+        try await WaitNotice.during(
+            "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", progress
+        ) { _ in await disk.makeRoom() }
+    }
+
+    package func run(
+        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
+    ) async throws -> [LayerChain?] {
+        try await fetcher.integrity.reading(
+            step.inputs.flatMap(\.chain.layers), for: [step.key, step.commonKey].compactMap(\.self),
+            verifyingContextsOf: step.ignoresCache ? step.build.id : nil
+        ) { try await operate(step, observer, share) }
+    }
+
+    /// Carries out the operation on inputs that are on this node.
+    private func operate(
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
+    ) async throws -> [LayerChain?] {
+        var context = OperationContext(
+            session: execution.session, build: execution.build, log: observer.log,
+            progress: observer.progress)
+        context.ignoresCache = execution.refreshes
+        context.resetMounts = execution.resetMounts
+        context.leaveBehind = execution.leftovers?.taker
+        context.diskLimit = await disk.stepLimit
+        let inputs = execution.inputs.map(\.chain)
+        let operation = execution.operation
+        switch operation.op {
+        case .exec(let exec):
+            observer.beginAttempt(on: dialer.selfID, named: dialer.name(of: dialer.selfID))
+            return try await steps.execute(
+                exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
+                inputs: inputs, context: context, share: share)
+        case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
+        case .merge(let merge):
+            return [try await MergeOperation.execute(merge, inputs: inputs, snapshots: fetcher.snapshots)]
+        case .diff(let diff):
+            return [try await DiffOperation.execute(diff, inputs: inputs, snapshots: fetcher.snapshots)]
+        case .source(let source) where source.identifier.hasPrefix("git://"):
+            return [try await repository(source, context)]
+        case .source(let source): return [try await image(source, operation, context)]
+        case .passthrough(let passthrough): return passthrough.outputs.map { inputs[Int($0)] }
+        case .build, nil:
+            throw OperationError.unsupported("the op \"\(execution.name)\" is of a kind that nodes do not run")
+        }
+    }
+
+    private func repository(_ source: Pb_SourceOp, _ context: OperationContext) async throws -> LayerChain {
+        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
+        guard let revision = GitRevision(foundIn: source.attrs) else {
+            throw OperationError.unsupported("source \"\(source.identifier)\" came without its commit")
+        }
+        let chain = try await repositories.tree(request, revision, context: context)
+        records.noteUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
+        return chain
+    }
+
+    private func image(
+        _ source: Pb_SourceOp, _ operation: Pb_Op, _ context: OperationContext
+    ) async throws -> LayerChain {
+        let prefix = "docker-image://"
+        guard source.identifier.hasPrefix(prefix) else {
+            throw OperationError.unsupported("source \"\(source.identifier)\" is read at the home node only")
+        }
+        let platform =
+            operation.hasPlatform && !operation.platform.architecture.isEmpty ? Platform(operation.platform) : .host
+        return try await images.fetch(
+            try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
+            attributes: try ImageAttributes(attributes: source.attrs), credentials: SessionCredentials(context.session),
+            isAdmitted: true, progress: context.progress)
+    }
+}
