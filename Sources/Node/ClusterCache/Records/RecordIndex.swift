@@ -159,11 +159,6 @@ package final class RecordIndex: RecordProvider {
         MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
     }
 
-    /// Whether all layers of a tree are on this node.
-    package func holds(_ chain: LayerChain) -> Bool {
-        chain.layers.allSatisfy { snapshots.contains($0.id) }
-    }
-
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.
     ///
     /// The arbiter of a key covers that moment as a rule; but it may have died with the home of a build. Peers whose digest

@@ -2,6 +2,7 @@ internal import CacheRecords
 package import Cluster
 package import ClusterCache
 package import ClusterModel
+internal import Files
 internal import GitSource
 internal import ImageSource
 package import Interfaces
@@ -33,7 +34,7 @@ package struct WorkerStepRunner: StepRunner {
     package var condition: NodeCondition {
         if fitness.lack != nil { return .unable }
         // Stalls of the event loop are ignored here: this node's own slots describe its load better.
-        let isDiskLow = MachineSampler.diskFree(at: fetcher.snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
+        let isDiskLow = FileSystem.freeBytes(at: fetcher.snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
         return isDiskLow ? .strained : .well
     }
 

@@ -1,7 +1,8 @@
 internal import Glibc
+internal import Processes
 
 /// The OCI runtime program that runs containers.
-struct ContainerRuntime {
+package struct ContainerRuntime {
     private static let names = ["crun", "runc"]
     private static let defaultSearchPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -13,7 +14,7 @@ struct ContainerRuntime {
     var canLeaveGroups: Bool { isCrun }
 
     /// Uses the configured program, which is a path or a name in `PATH`, or else the first one found.
-    init(configured: String?) throws(OperationError) {
+    package init(configured: String?) throws(OperationError) {
         if let configured, configured.contains("/") {
             guard access(configured, X_OK) == 0 else { throw .runtimeMissing(searched: [configured]) }
             path = configured
@@ -21,8 +22,7 @@ struct ContainerRuntime {
         }
         let directories = (getenv("PATH").map { String(cString: $0) } ?? Self.defaultSearchPath).split(separator: ":")
         let names = configured.map { [$0] } ?? Self.names
-        let candidates = names.flatMap { name in directories.map { "\($0)/\(name)" } }
-        guard let found = candidates.first(where: { access($0, X_OK) == 0 }) else {
+        guard let found = names.lazy.compactMap({ ChildProcess.findProgram($0, in: directories) }).first else {
             throw .runtimeMissing(searched: names.map { "\($0) in PATH" })
         }
         path = found
