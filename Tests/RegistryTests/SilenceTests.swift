@@ -20,11 +20,11 @@ import Testing
         let client = Self.client()
         let notices = Mutex<Set<String>>([])
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess()
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials()
         ) { text, _ in notices.withLock { _ = $0.insert(text) } }
         let error = await #expect(throws: RegistryError.self) { try await repository.download(Self.blob) { _ in } }
-        #expect(error?.kind == .silent)
-        #expect(error?.description.contains("\(server.host) does not answer: it said nothing for") == true)
+        #expect(error?.kind == .timedOut)
+        #expect(error?.description.contains("\(server.host) timed out: it said nothing for") == true)
         #expect(server.requests.count == 2)
         #expect(notices.withLock(\.self) == ["waiting for \(server.host)"])
         client.shutdown()
@@ -38,9 +38,9 @@ import Testing
         }
         let client = Self.client()
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         let error = await #expect(throws: RegistryError.self) { try await repository.resolve() }
-        #expect(error?.kind == .silent)
+        #expect(error?.kind == .timedOut)
         #expect(error?.host == tokens.host)
         client.shutdown()
         try await server.stop()
@@ -54,7 +54,7 @@ import Testing
         }
         let client = Self.client([server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
         let repository = client.repository(
-            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousAccess())
+            of: try Reference(parsing: "\(server.host)/app:1"), credentials: AnonymousCredentials())
         #expect(try await repository.readBlob(Self.blob) == Array("layer".utf8))
         #expect(mirror.requests.count == 1)
         client.shutdown()

@@ -1,5 +1,5 @@
 /// A commit, and where it can be read.
-struct CommitPlace: Sendable, Hashable {
+struct CommitLocation: Sendable, Hashable {
     var remote: GitRemote
     /// The commit, or a tag of it.
     var object: String
@@ -47,7 +47,7 @@ struct SubmoduleList: Sendable {
     /// The submodules that the commit really has, of what `git ls-tree -r -z` prints of it.
     ///
     /// - Throws: `GitError` for an address that no repository may have, and for a submodule that the list does not name.
-    func places(tree: String, remote: GitRemote) throws(GitError) -> [CommitPlace] {
+    func places(tree: String, remote: GitRemote) throws(GitError) -> [CommitLocation] {
         var commits: [Substring: Substring] = [:]
         for entry in tree.split(separator: "\0") {
             // `160000 commit HASH<tab>PATH`
@@ -57,12 +57,12 @@ struct SubmoduleList: Sendable {
         }
         if let path = Set(commits.keys.map(String.init)).subtracting(addresses.map(\.path)).min() {
             throw .stopped(
-                doing: "read the submodules of", remote: remote.shownURL, why: "their list has no address for \(path)")
+                action: "read the submodules of", remote: remote.shownURL, why: ".gitmodules has no URL for \(path)")
         }
-        var places: [CommitPlace] = []
+        var places: [CommitLocation] = []
         for (path, url) in addresses {
             guard let commit = commits[path[...]], GitRequest.isCommit(String(commit)) else { continue }
-            places.append(CommitPlace(remote: try remote.submodule(at: url), object: String(commit)))
+            places.append(CommitLocation(remote: try remote.submodule(at: url), object: String(commit)))
         }
         return places
     }
@@ -81,7 +81,7 @@ extension GitRemote {
                 rest = rest.dropFirst(3)
                 // What follows `user@host:` is a path, too.
                 guard let end = base.lastIndex(where: { $0 == "/" || $0 == ":" }) else {
-                    throw .address(text, "it leads out of \(shownURL)")
+                    throw .address(text, "it points outside of \(shownURL)")
                 }
                 separator = String(base[end])
                 base = base[..<end]
@@ -91,13 +91,13 @@ extension GitRemote {
         }
         guard rest.count < text.count else {
             guard text.contains("://") || text.contains("@") else {
-                throw .address(text, "submodules are read from repositories of a network")
+                throw .address(text, "a submodule needs the URL of a remote repository")
             }
             return try GitRemote(text)
         }
         let remote = try GitRemote(base + separator + rest)
         guard remote.scheme == scheme, remote.host == host else {
-            throw .address(text, "it leads out of \(shownURL)")
+            throw .address(text, "it points outside of \(shownURL)")
         }
         return remote
     }

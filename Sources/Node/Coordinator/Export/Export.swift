@@ -52,9 +52,7 @@ struct Export: Sendable {
     /// What the client wants once it can look at the result.
     private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
-        return try await session().findExporters(metadata: result.metadata, references: references).map {
-            ExporterRequest(type: ExporterType($0.type), attributes: $0.attributes)
-        }
+        return try await session().findExporters(metadata: result.metadata, references: references)
     }
 
     private func export(
@@ -73,13 +71,11 @@ struct Export: Sendable {
             for warning in exporter.warnings(for: attributes, metadata: result.metadata, besideImage: besideImage) {
                 await build.warn(BuildWarning(vertex: vertex, short: warning))
             }
-            let progress: OperationContext.Progress = { [progress = build.progress] status in
-                progress.status(of: vertex, status)
-            }
+            let progress = build.progress.reporter(for: vertex)
             return try await DamagedData.retrying { isRetry in
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
-                trees = try await StatementReader(build: build, node: node).add(result, to: trees)
+                trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
                 let request = ExportRunner.Request(
                     build: build.request.identity, exporter: exporter, index: index,
                     items: try Self.items(trees, result), attributes: attributes, metadata: result.metadata,
@@ -116,7 +112,7 @@ struct Export: Sendable {
                 if let response = try await export(request, of: trees, by: holders, progress) { return response }
             } catch let error as BuildError where isPush {
                 // This node may be the only one that reaches the registry.
-                node.logger.info("a holder could not push an image; this node tries", metadata: ["error": "\(error)"])
+                node.logger.info("a holder could not push an image; retrying on this node", metadata: ["error": "\(error)"])
             }
         }
         let held = LayerPins(node.snapshots)
@@ -148,7 +144,7 @@ struct Export: Sendable {
             } catch {
                 try Task.checkCancellation()
                 node.logger.warning(
-                    "a holder did not finish an export",
+                    "export at a holder failed",
                     metadata: ["node": "\(node.dialer.name(of: holder))", "error": "\(error)"])
                 // The holder may have found damage, and revoked the result that the next one would export.
                 if error is VertexFailure { try await build.checkCurrent(trees) }
@@ -211,7 +207,7 @@ struct Export: Sendable {
 
     private func session() throws -> any ClientSession {
         guard let session = build.request.session else {
-            throw BuildError("this output goes to the client, but the build has no client session")
+            throw BuildError("this output needs a client session, but the build has none")
         }
         return session
     }
@@ -220,12 +216,13 @@ struct Export: Sendable {
     private func checkCompatibility(of exporters: [ExporterRequest]) throws(BuildError) {
         let version = build.request.compatibility
         try version.check(exporters)
+        let hasGitSource = { (graph: DefinitionGraph) in graph.vertices.contains { $0.source?.isGit == true } }
         // It let everybody write the files of repositories.
-        guard version == .release0_13, build.graphs.values.contains(where: \.hasRepositories) else { return }
+        guard version == .release0_13, build.graphs.values.contains(where: hasGitSource) else { return }
         build.progress.warn(
             "reading the compatibility-version",
             "files of git repositories have mode 0644, not 0666 as with compatibility-version \(version.rawValue); "
-                + "where the digest of the image counts, set their modes with COPY --chmod")
+                + "if the image digest matters, set their modes with COPY --chmod")
     }
 
     /// The exporter with the release's defaults.
@@ -237,10 +234,3 @@ struct Export: Sendable {
     }
 }
 
-extension DefinitionGraph {
-    fileprivate var hasRepositories: Bool {
-        vertices.contains { vertex in
-            if case .source(let source) = vertex.operation.op { source.identifier.hasPrefix("git://") } else { false }
-        }
-    }
-}

@@ -186,6 +186,6 @@ package struct WorkerStepRunner: StepRunner {
         return try await images.fetch(
             try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
             attributes: try ImageAttributes(attributes: source.attrs), credentials: SessionCredentials(context.session),
-            isAdmitted: true, progress: context.progress)
+            isAuthorized: true, progress: context.progress)
     }
 }

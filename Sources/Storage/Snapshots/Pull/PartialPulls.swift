@@ -30,7 +30,7 @@ package final class PartialPulls: Sendable {
 
     /// False when nobody else pulls the layer, and this caller is now the one who does, until `end`; true when another's
     /// pull ended, or the task was cancelled.
-    func waitForOther(_ layer: Digest) async -> Bool {
+    func waitForRunningPull(_ layer: Digest) async -> Bool {
         let ticket = state.withLock { state in
             state.lastTicket += 1
             return state.lastTicket
@@ -58,7 +58,7 @@ package final class PartialPulls: Sendable {
     /// Ends the caller's turn and wakes those that wait for it.
     func end(_ layer: Digest) {
         let waiting = state.withLock { $0.pulls.removeValue(forKey: layer) }
-        guard let waiting else { preconditionFailure("a pull of layer \(layer) ended that had not begun") }
+        guard let waiting else { preconditionFailure("a pull of layer \(layer) ended without having started") }
         for continuation in waiting.values { continuation.resume(returning: true) }
     }
 

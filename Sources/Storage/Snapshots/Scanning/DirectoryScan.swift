@@ -35,7 +35,7 @@ package struct DirectoryScan: Sendable {
             var scanner = TreeScanner(form: .exact)
             (scanner.known, scanner.spool) = (known, spool.map { "\($0)/\(pass)" })
             scanner.filter = { path, _ in path != MountReplica.indexName }
-            scanner.objection = Self.objection(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
+            scanner.rejectionReason = Self.rejectionReason(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
             try scanner.scan(FileDescriptor.directory(path))
             var entries = scanner.entries
             entries[entries.count - 1].attributes.removeAll { $0.name.starts(with: Self.notePrefix) }
@@ -49,16 +49,16 @@ package struct DirectoryScan: Sendable {
         (manifest, digests, self.files, self.inodes) = (last, known, files, inodes)
     }
 
-    private static func objection(
+    private static func rejectionReason(
         bytesMax: Int64, entriesMax: Int, _ isStopped: @escaping @Sendable () -> Bool
     ) -> (LayerEntry) -> String? {
         var (bytesLeft, entriesLeft) = (bytesMax, entriesMax)
         return { entry in
             entriesLeft -= 1
             if case .file(let size, _) = entry.kind { bytesLeft -= size }
-            if bytesLeft < 0 { return "with it the directory has more than \(bytesMax) bytes" }
-            if entriesLeft <= 0 { return "with it the directory has more than \(entriesMax) names" }
-            return isStopped() ? "the work was stopped" : nil
+            if bytesLeft < 0 { return "the directory exceeds the limit of \(bytesMax) bytes" }
+            if entriesLeft <= 0 { return "the directory exceeds the limit of \(entriesMax) entries" }
+            return isStopped() ? "the operation was cancelled" : nil
         }
     }
 }

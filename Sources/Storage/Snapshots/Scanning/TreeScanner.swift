@@ -28,7 +28,7 @@ struct TreeScanner {
     /// Whether a path belongs to the layer; a directory that does not is not entered.
     var filter: (([UInt8], _ isDirectory: Bool) -> Bool)?
     /// Why the scan should fail at an entry, if it should; no file has been read by then.
-    var objection: ((LayerEntry) -> String?)?
+    var rejectionReason: ((LayerEntry) -> String?)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
     /// Contents known from the layers that files were copied from.
@@ -167,7 +167,7 @@ struct TreeScanner {
         }
         let isBare = spool == nil && type == S_IFREG && Self.hasNoAttributes(name, in: directory)
         let entry = try entry(at: path, status, attributesOf: isBare ? nil : directory.procPath(name), directory)
-        if let why = objection?(entry) { throw .unsupported(path: entry.displayPath, why) }
+        if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
             let inode = Inode(device: UInt64(status.st_dev), number: UInt64(status.st_ino))
             groups[inode, default: []].append(entries.count)
@@ -198,7 +198,7 @@ struct TreeScanner {
         case S_IFCHR: kind = .characterDevice(major: device.major, minor: device.minor)
         case S_IFBLK: kind = .blockDevice(major: device.major, minor: device.minor)
         case S_IFIFO: kind = .fifo
-        default: throw .unsupported(path: display(path), "it is of a type that no layer can hold")
+        default: throw .unsupported(path: display(path), "a layer cannot store this file type")
         }
         return LayerEntry(
             path: path, mode: type == S_IFLNK ? 0o777 : UInt16(status.st_mode & 0o7777), uid: status.st_uid,
@@ -272,7 +272,7 @@ struct TreeScanner {
                 kept.append(attribute)
                 continue
             }
-            guard form != .exact else { throw .unsupported(path: display(path), "it has an attribute of overlayfs") }
+            guard form != .exact else { throw .unsupported(path: display(path), "it has an overlayfs attribute") }
             guard form == .overlayUpper else { continue }
             if attribute.name == LayerAttributes.opaqueName, attribute.value == [UInt8(ascii: "y")] {
                 isOpaque = true

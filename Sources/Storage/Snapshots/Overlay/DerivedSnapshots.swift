@@ -1,0 +1,172 @@
+package import ClusterModel
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Transfer
+
+/// Trees that are made of others of this node without copying a file: merged, subtracted, or as overlayfs can stack them.
+package struct DerivedSnapshots: Sendable {
+    private let store: SnapshotStore
+
+    /// Holds nothing itself, so that it can be made for one call.
+    package init(in store: SnapshotStore) { self.store = store }
+
+    /// The tree that has each chain's changes applied over those of the chains before it (BuildKit's merge op).
+    ///
+    /// That is what stacking the layers means. A layer may be there twice: whoever builds on the merge sees by it that the
+    /// lower chains are part of it, and so what was made and removed since (`diff`). Where that would be too many, the upper
+    /// one of equal layers stays, which decides what the tree is. If they are still too many, neighbours become one layer.
+    ///
+    /// - Throws: `SnapshotError.tooManyLayers` when too many layers delete files or belong to images.
+    package func merge(_ chains: [LayerChain]) throws -> LayerChain {
+        let layers = chains.flatMap(\.layers)
+        guard layers.count >= SnapshotStore.layersMax else { return LayerChain(layers) }
+        var seen: Set<Digest> = []
+        let upper = Array(layers.reversed().filter { seen.insert($0.id).inserted }.reversed())
+        guard upper.count >= SnapshotStore.layersMax else { return LayerChain(upper) }
+        let flat = try flattened(upper)
+        guard flat.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(flat.count) }
+        return LayerChain(flat)
+    }
+
+    /// Layers that do the same over any tree, with neighbours that only add files joined by hard links.
+    ///
+    /// Layers of images stay as they are, because they keep their registry's bytes.
+    private func flattened(_ layers: [LayerDescriptor]) throws -> [LayerDescriptor] {
+        try store.pin(layers.map(\.id))
+        defer { store.unpin(layers.map(\.id)) }
+        var flat: [LayerDescriptor] = []
+        var run: [LayerDescriptor] = []
+        var files: Set<[UInt8]> = []
+        func close() throws {
+            flat += run.count > 1 ? [try joined(run)] : run
+            (run, files) = ([], [])
+        }
+        for layer in layers {
+            let manifest = try store.manifest(of: layer.id)
+            let isJoinable = layer.blob == nil && manifest.deletions.isEmpty
+            // A directory over a file hides what is below both, which one layer without deletions cannot do.
+            if !isJoinable || manifest.entries.contains(where: { $0.isDirectory && files.contains($0.path) }) {
+                try close()
+            }
+            run.append(layer)
+            if isJoinable {
+                files.formUnion(manifest.entries.filter { !$0.isDirectory }.map(\.path))
+            } else {
+                try close()
+            }
+        }
+        try close()
+        return flat
+    }
+
+    private func joined(_ layers: [LayerDescriptor]) throws -> LayerDescriptor {
+        let difference = TreeDifference(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
+        // The root counts also where it looks like that of an empty tree.
+        let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
+        let manifest = try layerManifest((root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty })
+        try build(manifest) { difference.origins[$0.path] }
+        var layer = LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
+        layer.created = layers.last?.created
+        return layer
+    }
+
+    /// The changes that lead from `lower` to `upper` (BuildKit's diff op), deletions as whiteouts.
+    ///
+    /// The layers of `upper` when it is built on `lower`, else one new layer. Directories of which only the time was
+    /// changed, by making or removing something in them, are left out (client/mergediff_test.go of BuildKit v0.33:
+    /// "shuffling files back and forth"); in the layers of a build they stay, for its next steps.
+    package func diff(lower: LayerChain, upper: LayerChain) throws -> LayerChain {
+        let shared = lower.layers.map(\.id)
+        if upper.layers.count >= shared.count, upper.layers.prefix(shared.count).map(\.id) == shared {
+            return try withoutTouchedDirectories(upper, from: shared.count)
+        }
+        let pinned = upper.layers.map(\.id)
+        try store.pin(pinned)
+        defer { store.unpin(pinned) }
+        let difference = TreeDifference(from: try store.tree(of: lower), to: try store.tree(of: upper))
+        guard !difference.entries.isEmpty else { return .scratch }
+        let manifest = try layerManifest(difference.entries)
+        try build(manifest) { difference.origins[$0.path] }
+        return LayerChain([LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)])
+    }
+
+    private func withoutTouchedDirectories(_ chain: LayerChain, from start: Int) throws -> LayerChain {
+        guard start > 0 else { return chain }
+        let pinned = chain.layers.map(\.id)
+        try store.pin(pinned)
+        defer { store.unpin(pinned) }
+        let manifests = try pinned.map { try store.manifest(of: $0) }
+        var layers: [LayerDescriptor] = []
+        for position in start..<chain.layers.count {
+            let manifest = manifests[position]
+            let touched = LayerStack(manifests[..<position]).touchedDirectories(of: manifest)
+            // A layer of an image keeps its registry's bytes.
+            guard !touched.isEmpty, chain.layers[position].blob == nil else {
+                layers.append(chain.layers[position])
+                continue
+            }
+            let kept = manifest.entries.enumerated().filter { !touched.contains($0.offset) }.map(\.element)
+            guard !kept.isEmpty else { continue }
+            let fresh = try layerManifest(kept)
+            try build(fresh) { TreeDifference.Origin(layer: manifest.id, path: $0.path) }
+            var layer = LayerDescriptor(id: fresh.id, bytes: fresh.contentBytes)
+            layer.created = chain.layers[position].created
+            layers.append(layer)
+        }
+        return LayerChain(layers)
+    }
+
+    /// Makes a layer whose files are all in other layers of this node.
+    private func build(_ manifest: LayerManifest, from origin: (LayerEntry) -> TreeDifference.Origin?) throws {
+        guard !store.contains(manifest.id) else { return }
+        let staging = try store.makeStaging()
+        defer { staging.remove() }
+        var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
+        try builder.makeDirectories()
+        var linked: Set<[UInt8]> = []
+        var origins: Set<Digest> = []
+        for entry in manifest.entries {
+            guard case .file(let size, _) = entry.kind, let origin = origin(entry) else { continue }
+            let source = try FileDescriptor.directory(store.contentPath(of: origin.layer))
+            let parent = try source.directory(beneath: split(origin.path).parent)
+            do throws(SnapshotError) {
+                // The same inode: committed files never change, and their metadata are the entry's.
+                try builder.link(parent, origin.path, as: entry)
+                linked.insert(entry.path)
+                origins.insert(origin.layer)
+            } catch {
+                guard error.forbidsLink else { throw error }
+                let from = try parent.file(beneath: split(origin.path).name, O_RDONLY)
+                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
+            }
+        }
+        for origin in origins { DiskShare.forget(store.directory(of: origin).path) }
+        try builder.finish { linked.contains(manifest.entries[$0].path) }
+        try store.seal(staging.layer, as: manifest, staging.writes)
+    }
+
+    /// The chain's layers as overlayfs can stack them, lowest first.
+    ///
+    /// None twice: overlayfs refuses that, and the lower one of two equal layers adds nothing, since all that it has and
+    /// hides, the upper one has and hides too. And no whiteout in a directory that no layer below has: overlayfs lists it
+    /// there, as a name that cannot be used. Such a layer is replaced by one without that whiteout.
+    func stackable(_ chain: LayerChain) throws -> [Digest] {
+        var seen: Set<Digest> = []
+        var layers: [Digest] = []
+        for layer in chain.layers.reversed() where seen.insert(layer.id).inserted { layers.append(layer.id) }
+        guard layers.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(layers.count) }
+        layers.reverse()
+        let manifests = try layers.map { try store.manifest(of: $0) }
+        for (position, manifest) in manifests.enumerated() where !manifest.deletions.isEmpty {
+            let stray = LayerStack(manifests[..<position]).strayWhiteouts(of: manifest)
+            guard !stray.isEmpty else { continue }
+            let entries = manifest.entries.enumerated().filter { !stray.contains($0.offset) }.map(\.element)
+            let settled = try layerManifest(entries)
+            let id = manifest.id
+            try build(settled) { TreeDifference.Origin(layer: id, path: $0.path) }
+            layers[position] = settled.id
+        }
+        return layers
+    }
+}

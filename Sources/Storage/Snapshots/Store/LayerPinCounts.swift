@@ -1,0 +1,23 @@
+internal import OCI
+
+/// What keeps layers from being removed: snapshots and transfers that need them.
+struct LayerPinCounts: Sendable {
+    /// How many need a layer; never zero.
+    private var pins: [Digest: Int] = [:]
+
+    mutating func pin(_ layers: [Digest]) {
+        for layer in layers { pins[layer, default: 0] += 1 }
+    }
+
+    /// Takes back a `pin`.
+    mutating func unpin(_ layers: [Digest]) {
+        for layer in layers {
+            guard let count = pins[layer] else {
+                preconditionFailure("layer \(layer) was unpinned more often than it was pinned")
+            }
+            pins[layer] = count > 1 ? count - 1 : nil
+        }
+    }
+
+    func isPinned(_ layer: Digest) -> Bool { pins[layer] != nil }
+}
