@@ -41,7 +41,7 @@ package struct WorkerStepRunner: StepRunner {
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
 
     package func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool {
-        (try? await images.hasLogin(for: image, credentials: SessionCredentials(session))) ?? true
+        (try? await images.hasCredentials(for: image, credentials: SessionCredentials(session))) ?? true
     }
 
     package func warmUp() { steps.warmUp() }
