@@ -39,7 +39,7 @@ internal import Worker
             cert = "/c"
             """)
         let limits = good.httpLimits
-        #expect([limits.blob, limits.answer, limits.retry] == [.seconds(3600), .seconds(90), .zero])
+        #expect([limits.blobTimeout, limits.responseTimeout, limits.retryTimeout] == [.seconds(3600), .seconds(90), .zero])
         #expect(good.dns.nameServers.count == 2 && good.dns.options == ["ndots:2"])
         let host = try #require(good.registries["localhost:5000"])
         #expect(host.http == false && host.tlsDirectories == ["/certs"])
@@ -72,7 +72,7 @@ internal import Worker
         #expect(pool.cluster.seedTimeout == .seconds(5))
         #expect(pool.cluster.placementTimeout == .seconds(600))
         let good = try read("min-copies = 3\nmin-copies-cost = \"1m\"\ndrain-timeout = \"2h\"")
-        #expect(good.disk.copiesMin == 3 && good.disk.copiedCostMin == 60)
+        #expect(good.disk.copiesMin == 3 && good.disk.replicatedCostMin == 60)
         #expect(good.cluster.drainTimeout == .seconds(7_200))
         #expect(
             Self.problems { _ = try read("min-copies = 0\nmin-copies-cost = -1\ndrain-timeout = \"25h\"") }.count == 3)
@@ -128,7 +128,7 @@ internal import Worker
         #expect(configuration.root == "/data")
         #expect(configuration.api.addresses.map(\.description) == ["unix:///run/x.sock", "tcp://127.0.0.1:1234"])
         #expect(configuration.worker.slots == 3 && configuration.worker.spareSlots == 0)
-        #expect(configuration.devices == DeviceSettings(directories: ["/devices"], allowed: ["a/b"]))
+        #expect(configuration.devices == CDISettings(directories: ["/devices"], allowed: ["a/b"]))
         #expect(configuration.cluster.transferRateLimit == 100 << 20 && configuration.cluster.servedTransfersMax == 5)
         #expect(configuration.history.age == .seconds(3_600) && configuration.history.count == 7)
         #expect(configuration.worker.labels == ["disk": "ssd"])
@@ -308,7 +308,7 @@ internal import Worker
         let earlier = try ConfigurationFile.parse("cdi.autoAllowed = ['a/b']", path: "earlier")
         let later = try ConfigurationFile.parse("cdi.specDirs = ['/d']", path: "later")
         let devices = try LoadedConfiguration(later.overriding(earlier), hostName: "h").configuration.devices
-        #expect(devices == DeviceSettings(directories: ["/d"]))
+        #expect(devices == CDISettings(directories: ["/d"]))
     }
 
     @Test func `status in JSON has the fields of the contract, and the node's counters`() throws {

@@ -34,7 +34,7 @@ struct NodeCommand: AsyncParsableCommand {
         if checkConfig {
             return try Self.check(load(environment: environment, defaultFiles: files, inherited: nil, as: buildkitd))
         }
-        try NamespaceEntry.enter()
+        try RootlessNamespace.enter()
         let inherited: InheritedSockets
         do { inherited = try InheritedSockets(environment: environment) } catch { throw NodeServiceError(error) }
         let loaded = try load(

@@ -34,7 +34,7 @@ package struct WorkerStepRunner: StepRunner {
     package var condition: NodeCondition {
         if fitness.lack != nil { return .unable }
         // Stalls of the event loop are ignored here: this node's own slots describe its load better.
-        let isDiskLow = FileSystem.freeBytes(at: fetcher.snapshots.root).map { $0 < DiskMark.lowBytes } ?? false
+        let isDiskLow = FileSystem.freeBytes(at: fetcher.snapshots.root).map { $0 < DiskWatermark.lowBytes } ?? false
         return isDiskLow ? .strained : .well
     }
 
@@ -59,7 +59,7 @@ package struct WorkerStepRunner: StepRunner {
                 try steps.checkDevices(
                     of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
             }
-            return try await DamagedData.retrying { _ in try await disk.makingRoom(observer.progress, for: attempt) }
+            return try await CorruptDataError.retrying { _ in try await disk.retryingOnDiskFull(observer.progress, for: attempt) }
         } catch let error as CancellationError {
             throw error
         } catch {
@@ -75,8 +75,8 @@ package struct WorkerStepRunner: StepRunner {
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
         var failure = VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, blame: FailureCause(of: error))
         execution.leftovers?.add(to: &failure, holder: dialer.selfID)
-        if await disk.isForWantOfRoom(error) {
-            failure.message += "; without what it wrote, \(await disk.shortage)"
+        if await disk.isOutOfSpace(error) {
+            failure.message += "; without what it wrote, \(await disk.diskUsageSummary)"
         }
         guard failure.blame != .work, !failure.blame.isOfSpecialNeed else { return failure }
         let lack = await fitness.check()
@@ -100,9 +100,9 @@ package struct WorkerStepRunner: StepRunner {
         for (index, input) in execution.inputs.enumerated() {
             do {
                 let reading = SnapshotSelection(tree: input, selections: reads[index])
-                aside += await prefetcher.giveWay(to: input.chain.layers.map(\.id))
-                let prefetched = prefetcher.claim(input.chain)
-                TransferTally.current?.add(prefetched)
+                aside += await prefetcher.preempt(to: input.chain.layers.map(\.id))
+                let prefetched = prefetcher.takeStats(input.chain)
+                TransferStats.current?.add(prefetched)
                 execution.inputs[index].chain = try await WaitNotice.during(
                     "fetching the step's inputs from other nodes", observer.progress
                 ) { _ in try await fetcher.hold(reading, in: held) }
@@ -119,11 +119,11 @@ package struct WorkerStepRunner: StepRunner {
     package func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws {
         try await WaitNotice.during(
             "waiting for room on the disk of \(dialer.name(of: dialer.selfID))", progress
-        ) { _ in await disk.makeRoom() }
+        ) { _ in await disk.reclaimSpace() }
     }
 
     package func run(
-        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
+        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         try await fetcher.integrity.reading(
             step.inputs.flatMap(\.chain.layers), for: [step.key, step.commonKey].compactMap(\.self),
@@ -133,7 +133,7 @@ package struct WorkerStepRunner: StepRunner {
 
     /// Carries out the operation on inputs that are on this node.
     private func operate(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
             session: execution.session, build: execution.build, log: observer.log,
@@ -170,7 +170,7 @@ package struct WorkerStepRunner: StepRunner {
             throw OperationError.unsupported("source \"\(source.identifier)\" came without its commit")
         }
         let chain = try await repositories.tree(request, revision, context: context)
-        records.noteUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
+        records.recordUse(of: chain, .gitSource, "git snapshot for \(request.remote.shownURL)#\(request.ref)")
         return chain
     }
 
