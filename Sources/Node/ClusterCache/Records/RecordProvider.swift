@@ -11,7 +11,7 @@ package protocol RecordProvider: Sendable {
     associatedtype InvalidationSource: InvalidationProvider
 
     var invalidations: InvalidationSource { get }
-    var meters: Meters { get }
+    var meters: MetricCounters { get }
 
     func local(_ key: CacheKey) -> FoundRecord?
     func find(_ key: CacheKey, asksAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord?
