@@ -14,7 +14,7 @@ package protocol RecordProvider: Sendable {
     var meters: MetricCounters { get }
 
     func local(_ key: CacheKey) -> FoundRecord?
-    func find(_ key: CacheKey, asksAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord?
+    func find(_ key: CacheKey, queriesAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord?
     func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord?
     func isValid(_ record: FoundRecord) -> Bool
 

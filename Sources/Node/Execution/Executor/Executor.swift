@@ -81,13 +81,13 @@ package struct Executor: Sendable {
         while true {
             switch effect {
             case .look: effect = course.handle(.looked(usable(records.local(execution.key), for: execution)))
-            case .takeStats(let rejected):
+            case .claim(let rejected):
                 if case .exec = execution.operation.op { runner.warmUp() }
                 let answer = try await Span.around("claim") {
                     try await following.acquire(for: execution, rejecting: rejected, observer)
                 }
                 switch answer {
-                case .granted(let takeStats): return try await runClaimed(execution, takeStats, observer)
+                case .granted(let claim): return try await runClaimed(execution, claim, observer)
                 case .outcome(let outcome): effect = course.handle(.outcome(outcome))
                 }
             case .confirm(let holder):
@@ -107,9 +107,9 @@ package struct Executor: Sendable {
 
     /// Runs the step for all who wait for it or will: it goes on when this caller leaves and another is there.
     private func runClaimed(
-        _ execution: StepRequest, _ takeStats: Claim, _ observer: StepRequest.Observer
+        _ execution: StepRequest, _ claim: Claim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
-        if let outcome = try await joined(execution, takeStats, observer) { return outcome }
+        if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here: each run has a job of its own.
         let name = "run \(execution.key) \(UUID())"
         let orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, list: orphans)
@@ -123,30 +123,30 @@ package struct Executor: Sendable {
         if shared.session != nil { shared.session = run.session }
         // Before it begins: a run without followers is stopped.
         guard let number = run.join(.init(execution, observer)) else { throw CancellationError() }
-        jobs.start(name, for: .current) { [shared] in await perform(shared, takeStats, run) }
+        jobs.start(name, for: .current) { [shared] in await perform(shared, claim, run) }
         return try await run.outcome(for: number)
     }
 
     /// What came of a run of the key that is here already, as another arbiter had given it; nil when there is none, or it
     /// made nothing.
     private func joined(
-        _ execution: StepRequest, _ takeStats: Claim, _ observer: StepRequest.Observer
+        _ execution: StepRequest, _ claim: Claim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome? {
         guard let run = runs.run(of: execution.key) else { return nil }
         do {
             switch try await run.follow(.init(execution, observer)) {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
-                await takeStats.finish(.record(record))
+                await claim.finish(.record(record))
                 return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
             case .failed(let failure) where failure.exitCode != nil && failure.blame == .work:
                 // It would fail again, and has shown its output.
-                await takeStats.finish(.failed(failure))
+                await claim.finish(.failed(failure))
                 return .failed(failure)
             case .finished, .failed, .inputLost, .givenBack, .rejected, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
-            await takeStats.release()
+            await claim.release()
             throw error
         }
     }
@@ -176,8 +176,8 @@ package struct Executor: Sendable {
             // with another client or elsewhere.
             case .success, .failure: nil
             }
-        for takeStats in kept {
-            if let told { await takeStats.finish(told) } else { await takeStats.release() }
+        for claim in kept {
+            if let told { await claim.finish(told) } else { await claim.release() }
         }
     }
 

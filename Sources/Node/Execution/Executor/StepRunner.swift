@@ -1,10 +1,10 @@
 package import Cluster
 package import ClusterCache
-package import ClusterModel
+internal import ClusterModel
 package import Interfaces
 package import OCI
 package import Scheduler
-package import Worker
+internal import Worker
 
 /// The part of running a step that touches the machine: `WorkerStepRunner`, or a simulated machine.
 ///
@@ -37,5 +37,5 @@ package protocol StepRunner: Sendable {
     /// Waits until GC has freed enough disk space for a step.
     func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws
     /// Runs the operation on inputs that are on this node, and returns its outputs.
-    func run(_ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepShare) async throws -> [LayerChain?]
+    func run(_ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions) async throws -> [LayerChain?]
 }
