@@ -59,10 +59,6 @@ struct ListenerLabelTests {
         #expect(there.elsewhere == ["10.0.0.5", "192.168.1.5", "172.17.0.1"])
         let here = ListenerLabel.listener(of: metadata, mark: "m")
         #expect(here.isHere && here.elsewhere.isEmpty && here.hosts == there.hosts.union(there.elsewhere))
-        // A label without the mark of the machine.
-        let old = ListenerLabel.listener(
-            of: try Self.metadata("10.0.0.6:7946", labels: [ListenerLabel.key: "1234,10.1.0.6"]), mark: "m")
-        #expect(old.hosts == ["10.0.0.6", "10.1.0.6"] && old.ports == [1234, 7946] && !old.isHere)
     }
 
     @Test func `new addresses are told at once, and then once a minute; losses after ten minutes`() {

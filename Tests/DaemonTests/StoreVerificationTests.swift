@@ -33,7 +33,6 @@ import Testing
     @Test func `a damaged blob is named with its file, and deleted only when that was asked for`() throws {
         try withRoot { root, digest, file in
             let store = try StoreVerification(root: root, settingAside: true)
-            #expect(!store.isBesideNode)
             for isRepaired in [false, true] {
                 #expect(FileManager.default.fileExists(atPath: file))
                 let found = try store.blobs().compactMap { try store.verify(blob: $0, settingAside: isRepaired) }
@@ -55,7 +54,6 @@ import Testing
             try Data([1]).write(to: URL(fileURLWithPath: arriving))
             #expect(throws: StoreVerificationError.self) { try StoreVerification(root: root, settingAside: true) }
             let store = try StoreVerification(root: root, settingAside: false)
-            #expect(store.isBesideNode)
             #expect(try store.verify(blob: digest, settingAside: false)?.damage != nil)
             #expect(FileManager.default.fileExists(atPath: file))
             #expect(FileManager.default.fileExists(atPath: arriving))

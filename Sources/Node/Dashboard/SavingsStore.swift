@@ -1,10 +1,10 @@
-internal import ClusterModel
+internal import Cluster
+package import ClusterModel
+internal import DashboardModel
 internal import Foundation
 internal import Gossip
-internal import DashboardModel
-internal import OCI
-internal import Cluster
 internal import Interfaces
+package import OCI
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -83,5 +83,19 @@ final class SavingsStore: Sendable {
     func write() {
         guard let text = state.withLock({ exchange(&$0.isWritten, with: true) ? nil : $0.hours.text }) else { return }
         try? Data(text.utf8).write(to: URL(filePath: path))
+    }
+}
+
+/// Finds out what the steps of cache keys took when they ran.
+package struct StepCosts: Sendable {
+    let seconds: @Sendable (Digest) -> Double
+    let holders: @Sendable ([Digest]) async -> [[PeerID]]
+
+    /// `seconds` reads this node's record, and gives 0 without one; `holders` names the peers that may have each record.
+    package init(
+        seconds: @escaping @Sendable (Digest) -> Double, holders: @escaping @Sendable ([Digest]) async -> [[PeerID]]
+    ) {
+        self.seconds = seconds
+        self.holders = holders
     }
 }

@@ -1,3 +1,4 @@
+internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
 internal import GoFormats
@@ -17,7 +18,7 @@ struct ExplainCommand: AsyncParsableCommand {
         let (format, build) = (format, build)
         let response = try await node.withNode { try await $0.explain(build) }
         switch format {
-        case .json: Terminal.printResult(try response.jsonText())
+        case .json: Terminal.printResult(try response.jsonString())
         case .table: Terminal.printResult(Self.table(response))
         }
     }

@@ -1,3 +1,4 @@
+internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
 internal import Protos
@@ -22,7 +23,7 @@ struct WhyCommand: AsyncParsableCommand {
         }
         let response = try await node.withAnyNode(ask)
         switch format {
-        case .json: Terminal.printResult(try response.jsonText())
+        case .json: Terminal.printResult(try response.jsonString())
         case .table: Terminal.printResult(Self.text(response, columns: Terminal.resultColumns))
         }
     }

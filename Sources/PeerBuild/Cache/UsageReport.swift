@@ -1,3 +1,4 @@
+internal import SwiftProtobuf
 internal import Client
 internal import GoFormats
 internal import Protos
@@ -8,7 +9,7 @@ struct UsageReport: Sendable, Hashable {
     private(set) var nodes: [String: Node] = [:]
 
     /// A line of `du --format json` and `prune --format json`; field names are a contract that scripts rely on.
-    struct Node: Codable, Sendable, Hashable {
+    struct Node: Encodable, Sendable, Hashable {
         var node: String
         /// Bytes of all records, and of those that nothing uses.
         var size: Int64 = 0
@@ -23,7 +24,7 @@ struct UsageReport: Sendable, Hashable {
         var absence: String?
     }
 
-    struct Record: Codable, Sendable, Hashable {
+    struct Record: Encodable, Sendable, Hashable {
         var id: String
         var type: String
         var description: String
@@ -52,7 +53,7 @@ struct UsageReport: Sendable, Hashable {
         case .done(let disk): (node.diskFree, node.diskSize) = (disk.free, disk.total)
         case .error(let reason): node.error = reason
         case .absence(let reason): node.absence = reason
-        case nil: return nil  // Of a later version.
+        case nil: return nil  // An event of a later release.
         }
         return node
     }
@@ -96,8 +97,8 @@ extension UsageReport.Record {
         mutable = message.mutable
         shared = message.shared
         usageCount = message.usageCount
-        createdAt = Date(timeIntervalSince1970: message.createdSeconds)
-        lastUsedAt = Date(timeIntervalSince1970: message.lastUsedSeconds)
+        createdAt = message.createdAt.date
+        lastUsedAt = message.hasLastUsedAt ? message.lastUsedAt.date : createdAt
     }
 
     /// Columns of a description in a table: commands can fill pages.

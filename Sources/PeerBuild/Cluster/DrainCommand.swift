@@ -20,7 +20,6 @@ struct DrainCommand: AsyncParsableCommand {
 
     func run() async throws {
         let last = try await options.withNode { [drain, node] in try await drain.run(node, over: $0) }
-        guard let last else { throw CallFailure("the node is too old to wait for a drain; `peerbuild cordon` works") }
         guard last.complete else {
             throw CallFailure("\(last.text); it stays out of service, and you can drain it again")
         }
@@ -38,7 +37,7 @@ struct DrainOptions: ParsableArguments {
     }
 
     /// Shows what the node says whenever that changes, and returns its last word; nil if the node is too old.
-    func run(_ node: String?, over connection: NodeConnection) async throws -> Peerbuild_V1_DrainProgress? {
+    func run(_ node: String?, over connection: NodeConnection) async throws -> Peerbuild_V1_DrainProgress {
         let shown = Mutex("")
         return try await connection.drainFully(
             node: node, milliseconds: timeout.map { UInt32(clamping: $0.nanoseconds / 1_000_000) }

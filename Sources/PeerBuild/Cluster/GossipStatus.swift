@@ -1,20 +1,11 @@
 internal import Protos
 
 /// The `gossip` object of `status --format json`: counters by level, and what is not a number beside them.
-struct GossipStatus: Codable, Hashable {
+struct GossipStatus: Encodable, Hashable {
     /// A counter, or a level of them.
-    enum Node: Codable, Hashable {
+    enum Node: Encodable, Hashable {
         case count(UInt64)
         case level([String: Node])
-
-        init(from decoder: any Decoder) throws {
-            let container = try decoder.singleValueContainer()
-            if let count = try? container.decode(UInt64.self) {
-                self = .count(count)
-            } else {
-                self = .level(try container.decode([String: Node].self))
-            }
-        }
 
         func encode(to encoder: any Encoder) throws {
             var container = encoder.singleValueContainer()
@@ -25,7 +16,7 @@ struct GossipStatus: Codable, Hashable {
         }
     }
 
-    struct Seed: Codable, Hashable {
+    struct Seed: Encodable, Hashable {
         var name: String
         var addresses: [String]
         /// Empty when it resolves.
@@ -75,17 +66,5 @@ struct GossipStatus: Codable, Hashable {
         try container.encode(seeds, forKey: Name("seeds"))
         try container.encode(keys, forKey: Name("keyring"))
         try container.encode(warnings, forKey: Name("warnings"))
-    }
-
-    init(from decoder: any Decoder) throws {
-        let container = try decoder.container(keyedBy: Name.self)
-        for name in container.allKeys {
-            switch name.stringValue {
-            case "seeds": seeds = try container.decode([Seed].self, forKey: name)
-            case "keyring": keys = try container.decode([StatusReport.Key].self, forKey: name)
-            case "warnings": warnings = try container.decode([String].self, forKey: name)
-            default: counters[name.stringValue] = try container.decode(Node.self, forKey: name)
-            }
-        }
     }
 }

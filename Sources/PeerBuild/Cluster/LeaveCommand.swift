@@ -14,8 +14,7 @@ struct LeaveCommand: AsyncParsableCommand {
 
     func run() async throws {
         try await options.withNode { [drain] connection in
-            let last = try await drain.run(nil, over: connection)
-            Terminal.printError(last?.text ?? "the node is too old to drain; it leaves at once")
+            Terminal.printError(try await drain.run(nil, over: connection).text)
             try await connection.leave()
         }
     }

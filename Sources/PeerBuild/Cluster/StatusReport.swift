@@ -5,14 +5,14 @@ internal import Protos
 internal import Foundation
 
 /// What `status --format json` prints; field names are a contract that scripts rely on.
-struct StatusReport: Codable, Hashable {
+struct StatusReport: Encodable, Hashable {
     var members: [Member]
     var builds: [Build]
     var counters = Counters()
     var gossip = GossipStatus()
     var links: [Link] = []
 
-    struct Member: Codable, Hashable {
+    struct Member: Encodable, Hashable {
         var name: String
         var address: String
         var state: String
@@ -39,7 +39,7 @@ struct StatusReport: Codable, Hashable {
     }
 
     /// A cluster key without its secret.
-    struct Key: Codable, Hashable {
+    struct Key: Encodable, Hashable {
         var fingerprint: String
         /// `seals`, `opens` or `retired`.
         var state: String
@@ -55,7 +55,7 @@ struct StatusReport: Codable, Hashable {
         }
     }
 
-    struct Build: Codable, Hashable {
+    struct Build: Encodable, Hashable {
         var ref: String
         var home: String
         var vertices: UInt32
@@ -67,7 +67,7 @@ struct StatusReport: Codable, Hashable {
     }
 
     /// Of the answering node, since it started.
-    struct Counters: Codable, Hashable {
+    struct Counters: Encodable, Hashable {
         var verticesExecuted: UInt64 = 0
         var layerBytesPulled: UInt64 = 0
         var layerBytesServed: UInt64 = 0
@@ -83,7 +83,7 @@ struct StatusReport: Codable, Hashable {
     }
 
     /// A link to a peer, since it was made.
-    struct Link: Codable, Hashable {
+    struct Link: Encodable, Hashable {
         var peer: String
         var address: String
         var dialed: Bool

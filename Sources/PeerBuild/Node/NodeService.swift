@@ -43,7 +43,7 @@ extension NodeCommand {
             let https = configuration.process.httpHasTLS ? web : nil
             let reloading = Task { await certificates?.run(api: service.server, https: https, logger: logger) }
             defer { reloading.cancel() }
-            await service.untilToldToStop(logger: logger, notice: .stopping(after: configuration.cluster.drainTimeout))
+            await service.untilToldToStop(logger: logger, notification: .stopping(after: configuration.cluster.drainTimeout))
             await service.stop(grace: stopGrace)
             await web?.stop()
         } catch {
@@ -113,14 +113,14 @@ final class RunningNode: Sendable {
     /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
     ///
     /// Ends neither the node nor its client API. The service manager gets the `notice` when the drain begins.
-    func untilToldToStop(logger: Logger, notice: ServiceNotice) async {
+    func untilToldToStop(logger: Logger, notification: ServiceNotice) async {
         let (words, told) = AsyncStream.makeStream(of: Void.self)
         let (firsts, first) = AsyncStream.makeStream(of: Void.self)
         let signals = Interrupts(counting: { ($0 == 1 ? first : told).yield() })
         // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
         let drain = Task { [node] in
             for await _ in firsts {
-                notice.send(logger: logger)
+                notification.send(logger: logger)
                 await node.drainBeforeStop()
                 told.yield()
             }

@@ -105,7 +105,7 @@ struct ReplayCommand: AsyncParsableCommand {
             configuration: RegistryConfiguration(hosts: try hosts()),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
         let logins = ClosureCredentials { host in
-            try await credentials.login(forHost: host).map {
+            try await credentials.credentials(forHost: host).map {
                 RegistryCredentials(username: $0.username, secret: $0.secret)
             }
         } token: { request in

@@ -14,13 +14,11 @@ package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
             self = .unix(path: path)
             return
         }
-        guard text.hasPrefix("tcp://"), let colon = text.lastIndex(of: ":") else { throw .malformed(text) }
-        var host = String(
-            text[
-                text.index(
-                    text.startIndex, offsetBy: "tcp://".count)..<max(colon, text.index(text.startIndex, offsetBy: 6))])
+        let rest = text.dropFirst("tcp://".count)
+        guard text.hasPrefix("tcp://"), let colon = rest.lastIndex(of: ":") else { throw .malformed(text) }
+        var host = String(rest[..<colon])
         if host.hasPrefix("["), host.hasSuffix("]") { host = String(host.dropFirst().dropLast()) }
-        guard !host.isEmpty, let port = Int(text[text.index(after: colon)...]), (1...65_535).contains(port) else {
+        guard !host.isEmpty, let port = Int(rest[colon...].dropFirst()), (1...65_535).contains(port) else {
             throw .malformed(text)
         }
         self = .tcp(host: host, port: port)

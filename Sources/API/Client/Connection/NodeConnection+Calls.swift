@@ -1,6 +1,6 @@
-package import Protos
 internal import GRPCCore
 internal import LLB
+package import Protos
 
 /// Why a call that is no build failed, in the node's words.
 package struct CallFailure: Error, Sendable, CustomStringConvertible {
@@ -33,9 +33,7 @@ extension NodeConnection {
 
     /// Explains a build, or the last one without a reference.
     package func explain(_ reference: String?) async throws -> Peerbuild_V1_ExplainResponse {
-        var request = Peerbuild_V1_ExplainRequest()
-        request.ref = reference ?? ""
-        return try await call("explain") { [request] in try await cluster.explain(request, options: Self.options) }
+        try await call("explain") { try await cluster.explain(.with { $0.ref = reference ?? "" }, options: Self.options) }
     }
 
     /// Keeps new steps from a node, or takes it back into service.
@@ -50,26 +48,21 @@ extension NodeConnection {
 
     /// Drains a node, or without a name the addressed one, and returns its last word; `tell` gets each earlier one.
     ///
-    /// Without `milliseconds` the node's own limit counts. Returns nil when the addressed node is too old for the call.
-    ///
-    /// - Throws: `CallFailure`.
+    /// Without `milliseconds`, the node's own timeout applies.
     package func drainFully(
         node: String?, milliseconds: UInt32?, tell: @escaping @Sendable (String) -> Void
-    ) async throws -> Peerbuild_V1_DrainProgress? {
+    ) async throws -> Peerbuild_V1_DrainProgress {
         var request = Peerbuild_V1_DrainFullyRequest()
         request.node = node ?? ""
         if let milliseconds { request.timeoutMilliseconds = milliseconds }
-        do {
-            return try await cluster.drainFully(request, options: Self.options) { [address] response in
+        return try await call("drain") { [request] in
+            try await cluster.drainFully(request, options: Self.options) { [address] response in
                 for try await news in response.messages {
                     guard !news.over else { return news }
                     tell(news.text)
                 }
                 throw CallFailure("drain failed at \(address): the node ended the call without a result")
             }
-        } catch let error as RPCError {
-            guard error.code != .unimplemented else { return nil }
-            throw CallFailure("drain failed at \(address): \(error.message)")
         }
     }
 
@@ -125,7 +118,7 @@ extension NodeConnection {
             return try await body()
         } catch let error as RPCError {
             guard error.code != .unimplemented else {
-                throw CallFailure("\(address) does not know `\(name)`; is it a PeerBuild node of this version?")
+                throw CallFailure("\(address) does not support `\(name)`; check that it is a PeerBuild node")
             }
             var text = "\(name) failed at \(address): \(error.message)"
             if case .tcp = address, error.code == .unavailable {
@@ -146,5 +139,49 @@ extension NodeConnection {
             return "the node wants a valid client certificate from its own CA; check --tlscert and --tlskey"
         }
         return "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert"
+    }
+
+    // MARK: Builds
+
+    /// The build has its result: its summary is worth no longer wait.
+    private static let reportLimit = Duration.seconds(2)
+
+    /// Tells why steps were not cached; empty texts leave the choice to the node.
+    package func why(step: String, build: String, against: String) async throws -> Peerbuild_V1_WhyResponse {
+        var request = Peerbuild_V1_WhyRequest()
+        (request.step, request.ref, request.against) = (step, build, against)
+        return try await call("why") { [request] in
+            try await Peerbuild_V1_Builds.Client(wrapping: client).why(request, options: Self.options)
+        }
+    }
+
+    /// Nil when the node gives none in time, as a buildkitd never does.
+    func report(of reference: String) async -> BuildSummary.Report? {
+        var (request, options) = (Peerbuild_V1_ExplainRequest(), Self.options)
+        (request.ref, options.timeout) = (reference, Self.reportLimit)
+        guard let response = try? await cluster.explain(request, options: options) else { return nil }
+        var report = BuildSummary.Report(
+            coordinator: response.coordinator, slots: Int(response.coordinatorSlots), nodes: Int(response.nodes),
+            peerBytes: Int64(clamping: response.bytesPulled), registryBytes: Int64(clamping: response.registryBytes))
+        for vertex in response.vertices {
+            report.steps[vertex.digest] = .init(node: vertex.node, outcome: vertex.outcome, seconds: vertex.seconds)
+        }
+        return report
+    }
+
+    /// Gives `take` the stream of the live page in pieces of whole lines, until it returns false.
+    ///
+    /// - Throws: `CallFailure`, also when the node ends the stream.
+    package func watch(_ take: @escaping @Sendable ([UInt8]) async -> Bool) async throws {
+        do {
+            try await Peerbuild_V1_Builds.Client(wrapping: client).watch(.init(), options: Self.options) { response in
+                for try await news in response.messages where await !take([UInt8](news.lines)) { return }
+                throw RPCError(code: .unavailable, message: "the node has stopped")
+            }
+        } catch let error as RPCError {
+            try Task.checkCancellation()
+            let reason = error.code == .unimplemented ? "it is not a PeerBuild node" : error.message
+            throw CallFailure("top failed at \(address): \(reason)")
+        }
     }
 }

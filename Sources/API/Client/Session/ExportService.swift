@@ -1,3 +1,4 @@
+internal import GRPCTransport
 internal import Protos
 internal import FileSync
 internal import Foundation
@@ -65,13 +66,5 @@ struct ExportService: RegistrableRPCService {
             try output.write(Moby_Filesync_V1_BytesMessage(serializedBytes: message).data)
         }
         try output.finish()
-    }
-}
-
-/// Messages as they are on the wire.
-struct RawMessages: MessageSerializer, MessageDeserializer {
-    func serialize<Bytes: GRPCContiguousBytes>(_ message: [UInt8]) throws -> Bytes { Bytes(message) }
-    func deserialize<Bytes: GRPCContiguousBytes>(_ bytes: Bytes) throws -> [UInt8] {
-        bytes.withUnsafeBytes { Array($0) }
     }
 }

@@ -33,7 +33,7 @@ extension BuildRun {
     /// - Throws: what the build failed with; `UnreachableError` when no node answers.
     package static func run(
         _ request: BuildRequest, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
-        lost: @Sendable (NodeAddress, any Error) -> Void,
+        onFailover: @Sendable (NodeAddress, any Error) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
         let reference = randomID()
@@ -43,7 +43,7 @@ extension BuildRun {
         do {
             while true {
                 do {
-                    return try await inTurns(at: turns, tls: tls, lost: lost) { [turns] connection in
+                    return try await inTurns(at: turns, tls: tls, onFailover: onFailover) { [turns] connection in
                         var run = BuildRun(request, on: connection, reference: reference)
                         run.traits = ["keeps-reference"]
                         if !FailoverPolicy(turns).alternatives(to: connection.address).isEmpty {
@@ -54,7 +54,7 @@ extension BuildRun {
                         }
                         run.failover = failover
                         if request.detachment != nil { run.traits.append("detached") }
-                        let handover = BuildMigration(reference: reference, coordinator: connection, given: addresses, tls: tls)
+                        let handover = BuildMigration(reference: reference, coordinator: connection, addresses: addresses, tls: tls)
                         do {
                             var outcome = try await handover.during { [run] in try await run.run(report) }
                             if wantsReport { outcome.report = await connection.report(of: reference) }
@@ -66,7 +66,7 @@ extension BuildRun {
                         }
                     }
                 } catch let move as HandedOver {
-                    lost(move.from, move)
+                    onFailover(move.from, move)
                     // The old address comes last: its node may be back by then, or others stand behind it.
                     turns =
                         [move.to] + Self.turns(after: move.from, in: addresses).filter { $0 != move.to } + [move.from]
@@ -85,7 +85,7 @@ extension BuildRun {
 
     /// Runs `body` at one node after the other, as `FailoverPolicy` decides.
     static func inTurns<Result: Sendable>(
-        at addresses: [NodeAddress], tls: NodeConnection.TLS?, lost: @Sendable (NodeAddress, any Error) -> Void,
+        at addresses: [NodeAddress], tls: NodeConnection.TLS?, onFailover: @Sendable (NodeAddress, any Error) -> Void,
         _ body: @escaping @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
         var policy = FailoverPolicy(addresses)
@@ -101,7 +101,7 @@ extension BuildRun {
                 let delay = policy.failed(failed.failure, at: failed.address, start: start, now: .now - origin)
                 guard let delay else { throw failed.error }
                 if reported.insert(failed.address).inserted || failed.failure == .lost {
-                    lost(failed.address, failed.error)
+                    onFailover(failed.address, failed.error)
                 }
                 try await Task.sleep(for: delay)
             } catch let error as UnreachableError where !StandardOutput.hasBegun.load(ordering: .relaxed) {
@@ -124,7 +124,7 @@ extension BuildRun {
             return try await withThrowingTaskGroup(of: Result.self) { group in
                 defer { group.cancelAll() }
                 group.addTask { try await body(connection) }
-                group.addTask { throw try await silence(on: connection, others: others, tls) }
+                group.addTask { throw try await waitForIdleTimeout(on: connection, others: others, tls) }
                 guard let result = try await group.next() else { throw CancellationError() }
                 return result
             }
@@ -150,13 +150,13 @@ extension BuildRun {
     }
 
     /// The addresses that are tried once a node has died: those behind it, then those before, which may be back.
-    package static func turns(after lost: NodeAddress, in addresses: [NodeAddress]) -> [NodeAddress] {
-        guard let index = addresses.firstIndex(of: lost) else { return addresses }
+    package static func turns(after onFailover: NodeAddress, in addresses: [NodeAddress]) -> [NodeAddress] {
+        guard let index = addresses.firstIndex(of: onFailover) else { return addresses }
         return Array(addresses[(index + 1)...] + addresses[..<index])
     }
 
     /// Returns when the node has stopped answering, as one that hangs or is cut off does, and the work can go on at another.
-    private static func silence(
+    private static func waitForIdleTimeout(
         on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?
     ) async throws -> FailedAttempt {
         var heard = (bytes: connection.transport.receivedBytes, at: SuspendingClock.now)

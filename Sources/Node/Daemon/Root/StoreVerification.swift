@@ -33,9 +33,6 @@ package final class StoreVerification: Sendable {
         content = try ContentStore(root: root + "/content")
     }
 
-    /// Whether a node runs on the root.
-    package var isBesideNode: Bool { lock == nil }
-
     private var inspector: LayerInspector { LayerInspector(of: snapshots) }
 
     /// All layers, in digest order.

@@ -70,7 +70,7 @@ struct ListenerLabel: Equatable {
         }
         listener.isHere = machine == mark
         // If the mark did not fit into the label, only a common address shows that the member is on this machine.
-        if machine == nil || listener.isHere { listener.hosts.formUnion(hosts) } else { listener.elsewhere = hosts }
+        if listener.isHere { listener.hosts.formUnion(hosts) } else { listener.elsewhere = hosts }
         return listener
     }
 }
