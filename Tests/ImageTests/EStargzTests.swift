@@ -1,14 +1,14 @@
 import ClusterModel
 import ContentStore
+@testable import Exporters
 import Foundation
+@testable import ImageSource
+import Interfaces
 import OCI
 import Registry
 import RegistryFixtures
 import Snapshots
 import Testing
-
-@testable import Exporters
-@testable import ImageSource
 
 /// `compression=estargz`, read as a lazy-pulling runtime does: from the footer to the TOC to single chunks.
 @Suite struct EStargzTests {
@@ -86,7 +86,7 @@ import Testing
                 Self.input(chain, ["compression": "estargz", "name": name, "push": "true"]))
             try await ImageFixture.with { other in
                 let pulled = try await other.source.fetch(
-                    try Reference(parsing: name), platform: .host, credentials: AnonymousAccess())
+                    try Reference(parsing: name), platform: .host, credentials: AnonymousCredentials())
                 #expect(pulled.id == chain.id)
                 for (attributes, isKept) in [
                     ([:], true), (["compression": "estargz", "force-compression": "true"], true),

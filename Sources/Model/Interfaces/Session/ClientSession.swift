@@ -38,7 +38,7 @@ package protocol ClientSession: StepSession {
     /// Asks the client, once it may read the result, what is to be exported beside what its request says.
     ///
     /// `metadata` and the ids in `references` are the result's. None when the client has no such service.
-    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter]
+    func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest]
     /// Tells the client what came of all exporters; the build fails if it refuses.
     func finishExport(_ response: [String: String]) async throws
 
@@ -56,7 +56,7 @@ package protocol ClientSession: StepSession {
 }
 
 extension ClientSession {
-    package func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [SessionExporter] {
+    package func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
         []
     }
     package func finishExport(_ response: [String: String]) async throws {}
@@ -65,4 +65,29 @@ extension ClientSession {
     ) async throws -> PolicyAnswer {
         throw BuildError("session \(id) was named for source policies, but decides nothing about sources")
     }
+}
+
+/// Blobs that the client lends or takes (containerd's content service in the session).
+package protocol SessionContentStore: Sendable {
+    /// Length in bytes of the blob; nil when the client does not have it.
+    func size(of digest: Digest) async throws -> Int64?
+    /// Reads the blob in order from `offset`, in pieces. The caller verifies the digest.
+    func read(
+        _ digest: Digest, from offset: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws
+    /// Writes one blob whole; a blob that the client already has is a success.
+    func write(
+        _ digest: Digest, size: Int64, name: String, _ body: @escaping @Sendable (any ByteSink) async throws -> Void
+    ) async throws
+}
+
+/// What a client's policy says about a source.
+package enum PolicyAnswer: Sendable {
+    case allow
+    /// The name of any action but allow and convert, and the policy's reasons.
+    case deny(action: String, messages: [String])
+    /// The source is replaced, and the policy asked about the new one.
+    case convert(Pb_SourceOp)
+    /// The policy has to know more of the source before it decides.
+    case ask(SourceQuery)
 }
