@@ -39,9 +39,9 @@ struct PeerBuildCommand: AsyncParsableCommand {
         // A reader that goes away is an error of the write, not the end of the process.
         signal(SIGPIPE, SIG_IGN)
         do {
-            if try await LinkedPrograms.run(CommandLine.arguments) { return }
+            if try await BuildKitShims.run(CommandLine.arguments) { return }
             // The parser would show the general help for `help biuld`.
-            if CommandLine.arguments.dropFirst().first == "help", let text = advice.unknownCommand {
+            if CommandLine.arguments.dropFirst().first == "help", let text = hint.unknownCommand {
                 throw ValidationError(text)
             }
             var command = try parseAsRoot(arguments)
@@ -51,7 +51,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 try command.run()
             }
         } catch {
-            leave(with: error)
+            terminate(with: error)
         }
     }
 
@@ -62,12 +62,12 @@ struct PeerBuildCommand: AsyncParsableCommand {
         return [command] + BuildxSyntax.normalized(Array(all.dropFirst()))
     }
 
-    private static var advice: UsageAdvice { UsageAdvice(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
+    private static var hint: UsageHint { UsageHint(Array(CommandLine.arguments.dropFirst()), of: Self.self) }
 
     /// Says why and exits: 1 failed, 64 wrong use, 75 no node, 130 cancelled.
-    private static func leave(with error: any Error) -> Never {
+    private static func terminate(with error: any Error) -> Never {
         switch error {
-        case let error as BuildFailure:
+        case let error as SolveError:
             Terminal.printError(error.description)
             Foundation.exit(error.isCancelled ? ExitStatus.cancelled : ExitStatus.failed)
         case let error as UnreachableError:
@@ -83,7 +83,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
         default:
             let (code, text) = (exitCode(for: error), message(for: error))
             guard !code.isSuccess, !text.isEmpty else { exit(withError: error) }
-            Terminal.printError("peerbuild: " + (code == .validationFailure ? advice.text(for: text) : text))
+            Terminal.printError("peerbuild: " + (code == .validationFailure ? hint.text(for: text) : text))
             Foundation.exit(code.rawValue)
         }
     }
@@ -110,7 +110,7 @@ extension UserFacing {
     var isUsage: Bool { false }
 }
 
-extension CallFailure: UserFacing {}
+extension CallError: UserFacing {}
 extension NodeAddressError: UserFacing {
     var isUsage: Bool { true }
 }

@@ -4,7 +4,7 @@ internal import Foundation
 /// Columns of text for a person to read.
 enum TextTable {
     /// What happens to a column, named by its header, when a table is too wide.
-    enum Yield: Hashable {
+    enum Overflow: Hashable {
         /// Its cells go on a line below their row.
         case below(String)
         /// It is left out; JSON has it.
@@ -24,18 +24,18 @@ enum TextTable {
     ///
     /// Columns give way in the order of `yielding`; if that is not enough, the widest cells are wrapped.
     static func format(
-        _ header: [String], _ rows: [[String]], yielding: [Yield] = [], columns: Int = Terminal.resultColumns
+        _ header: [String], _ rows: [[String]], overflowing: [Overflow] = [], columns: Int = Terminal.resultColumns
     ) -> String {
         let lines = [header] + rows.map { $0.map(ScreenText.oneLine) }
         var widths = header.indices.map { column in lines.map { ScreenText.width(of: $0[column]) }.max() ?? 0 }
-        var gone: [Yield] = []
+        var gone: [Overflow] = []
         var kept: [Int] { header.indices.filter { column in !gone.contains { $0.header == header[column] } } }
         var excess: Int { kept.reduce(-gap) { $0 + widths[$1] + gap } - columns }
-        for yield in yielding where excess > 0 { gone.append(yield) }
+        for overflow in overflowing where excess > 0 { gone.append(overflow) }
         // The last one that went may have made room for others.
         for index in gone.indices.reversed() {
-            let yield = gone.remove(at: index)
-            if excess > 0 { gone.insert(yield, at: index) }
+            let overflow = gone.remove(at: index)
+            if excess > 0 { gone.insert(overflow, at: index) }
         }
         for _ in 0..<max(0, excess) {
             let wide = kept.filter { widths[$0] > header[$0].count }

@@ -15,11 +15,11 @@ internal import Testing
              "token.example:5000": {"identitytoken": "tok"}, "empty.example": {}}, "HttpHeaders": {"x": "y"}}
             """)
         for host in ["registry-1.docker.io", "docker.io", "r.example"] {
-            #expect(try await config.login(forHost: host) == .init(username: "user", secret: "pa:ss"))
+            #expect(try await config.credentials(forHost: host) == .init(username: "user", secret: "pa:ss"))
         }
-        #expect(try await config.login(forHost: "token.example:5000") == .init(username: "", secret: "tok"))
-        #expect(try await config.login(forHost: "empty.example") == nil)
-        #expect(try await config.login(forHost: "token.example") == nil)
+        #expect(try await config.credentials(forHost: "token.example:5000") == .init(username: "", secret: "tok"))
+        #expect(try await config.credentials(forHost: "empty.example") == nil)
+        #expect(try await config.credentials(forHost: "token.example") == nil)
     }
 
     @Test(arguments: ["{", #"{"auths": {"r": {"auth": "%%%"}}}"#, #"{"auths": {"r": {"auth": "bm9jb2xvbg=="}}}"#])
@@ -29,12 +29,12 @@ internal import Testing
     }
 
     @Test func `a missing file means no logins`() async throws {
-        #expect(try await DockerConfig(directory: "/no/such/directory").login(forHost: "r") == nil)
+        #expect(try await DockerConfig(directory: "/no/such/directory").credentials(forHost: "r") == nil)
     }
 
     @Test func `a helper that does not exist is an error that names it`() async throws {
         let config = try Self.config(#"{"credHelpers": {"r.example": "no-such-helper-here"}}"#)
-        let error = await #expect(throws: DockerConfigError.self) { _ = try await config.login(forHost: "r.example") }
+        let error = await #expect(throws: DockerConfigError.self) { _ = try await config.credentials(forHost: "r.example") }
         #expect(error?.description.contains("docker-credential-no-such-helper-here") == true)
     }
 }

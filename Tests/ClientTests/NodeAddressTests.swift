@@ -32,14 +32,14 @@ internal import Testing
         // The first one did not answer then, and is back at the end.
         for index in [1, 0, 0, 0] {
             lost.append(rest[index])
-            rest = BuildRun.turns(after: rest[index], in: rest)
+            rest = ClientBuild.failoverOrder(after: rest[index], in: rest)
         }
         #expect(lost.map(\.description) == ["tcp://n2:1", "tcp://n3:1", "tcp://n4:1", "tcp://n1:1"])
         #expect(rest.isEmpty)
     }
 
     @Test func `an excerpt marks the lines of a failure`() {
-        let source = BuildFailure.Source(filename: "Dockerfile", text: "FROM a\n\nRUN b\nRUN c\n", ranges: [3...3])
+        let source = SolveError.Source(filename: "Dockerfile", text: "FROM a\n\nRUN b\nRUN c\n", ranges: [3...3])
         #expect(
             source.excerpt == """
                 Dockerfile:3

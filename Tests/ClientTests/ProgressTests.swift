@@ -38,7 +38,7 @@ internal import Testing
         status.started = Self.second
         status.completed = Self.second + 1
         var warning = ProgressUpdate.Warning(vertex: "b", short: "bad casing")
-        warning.place = "Dockerfile:1"
+        warning.location = "Dockerfile:1"
         var printer = PlainProgress()
         var text = ""
         for update in [

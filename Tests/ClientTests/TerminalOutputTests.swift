@@ -35,7 +35,7 @@ struct TerminalOutputTests {
             let painted = Self.screen(environment)[1...4].filter { $0.hasPrefix("\u{1B}[") }
             #expect(painted.map { String($0.dropFirst(2).prefix { $0 != " " }) } == codes)
         }
-        #expect(ProgressStyle(environment: cases[2].0).faults.count == 2)
+        #expect(ProgressStyle(environment: cases[2].0).warnings.count == 2)
     }
 
     @Test func `the block has the lines that are asked for, fits the screen, and keeps the node of a long step`() {
@@ -54,7 +54,7 @@ struct TerminalOutputTests {
             Self.vertex("c @n", after: ["a", "b"], 7, 9), Self.vertex("exporting", 9, 10),
         ]
         update.vertices[0].isCached = true
-        summary.note(update)
+        summary.record(update)
         let report = BuildSummary.Report(
             coordinator: "n", slots: 1, nodes: 2, peerBytes: 2_000_000,
             steps: [

@@ -78,10 +78,10 @@ struct ClusterUsageTests {
             Self.member(1, "a"), Self.member(2, "b", .dead), Self.member(3, "b"), Self.member(4, "c", .dead),
             Self.member(5, "d", .left), Self.member(6, "a", .suspect),
         ]
-        let all = try Node.asked([], of: members)
+        let all = try Node.selectedMembers([], of: members)
         #expect(all.map(\.member.id.rawValue) == [1, 3, 6, 4])
         #expect(all[1].name == "b" && all[3].name == "c" && all[0].name != all[2].name)
-        #expect(try Node.asked(["a"], of: members).count == 2)
-        #expect(throws: NodeError.self) { try Node.asked(["a", "d"], of: members) }
+        #expect(try Node.selectedMembers(["a"], of: members).count == 2)
+        #expect(throws: NodeError.self) { try Node.selectedMembers(["a", "d"], of: members) }
     }
 }

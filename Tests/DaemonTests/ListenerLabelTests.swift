@@ -44,10 +44,10 @@ struct ListenerLabelTests {
     @Test func `addresses for which gossip has no room are left out, the last ones first`() throws {
         let addresses = (10..<50).map { "10.9.0.\($0)" }
         var metadata = try Self.metadata("10.0.0.5:7946", labels: ["disk": "nvme"])
-        let untold = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], addresses: addresses).write(to: &metadata)
-        let told = addresses.count - untold.count
-        #expect(told > 10 && !untold.isEmpty && untold == Array(addresses.dropFirst(told)))
-        #expect(metadata.labels[ListenerLabel.key] == (["1234", "@m"] + addresses.prefix(told)).joined(separator: ","))
+        let omitted = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], addresses: addresses).write(to: &metadata)
+        let announced = addresses.count - omitted.count
+        #expect(announced > 10 && !omitted.isEmpty && omitted == Array(addresses.dropFirst(announced)))
+        #expect(metadata.labels[ListenerLabel.key] == (["1234", "@m"] + addresses.prefix(announced)).joined(separator: ","))
         #expect(metadata.isAcceptable)
     }
 
@@ -63,7 +63,7 @@ struct ListenerLabelTests {
 
     @Test func `new addresses are told at once, and then once a minute; losses after ten minutes`() {
         let start = ContinuousClock.now
-        var news = AddressNews(["a", "b"])
+        var news = AddressAnnouncer(["a", "b"])
         let seen = [
             (["a"], 0), (["a", "c"], 1), (["d"], 2), (["d"], 60), (["d"], 61), (["d"], 200), ([], 300), ([], 899),
             ([], 900),

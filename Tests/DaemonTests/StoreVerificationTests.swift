@@ -10,7 +10,7 @@ import Testing
 
     @Test func `a directory without a store is refused, and not created`() {
         let root = FileManager.default.temporaryDirectory.path + "/peerbuild-verify-" + UUID().uuidString
-        #expect(throws: StoreVerificationError.self) { try StoreVerification(root: root, settingAside: false) }
+        #expect(throws: StoreVerificationError.self) { try StoreVerification(root: root, quarantining: false) }
         #expect(!FileManager.default.fileExists(atPath: root))
     }
 
@@ -32,17 +32,17 @@ import Testing
 
     @Test func `a damaged blob is named with its file, and deleted only when that was asked for`() throws {
         try withRoot { root, digest, file in
-            let store = try StoreVerification(root: root, settingAside: true)
+            let store = try StoreVerification(root: root, quarantining: true)
             for isRepaired in [false, true] {
                 #expect(FileManager.default.fileExists(atPath: file))
-                let found = try store.blobs().compactMap { try store.verify(blob: $0, settingAside: isRepaired) }
+                let found = try store.blobs().compactMap { try store.verify(blob: $0, quarantining: isRepaired) }
                 #expect(found.count == 2 && found.reduce(0) { $0 + $1.bytes } == 3_000_000)
                 let lines = found.compactMap(\.damage)
                 #expect(lines.count == 1 && lines.allSatisfy { $0.contains("\(digest): \(file): ") }, "\(lines)")
             }
             #expect(!FileManager.default.fileExists(atPath: file))
             #expect(try store.blobs() == [Digest.of(Self.whole)])
-            #expect(try store.verify(blob: digest, settingAside: true) == nil)
+            #expect(try store.verify(blob: digest, quarantining: true) == nil)
         }
     }
 
@@ -52,9 +52,9 @@ import Testing
             defer { withExtendedLifetime(node) {} }
             let arriving = root + "/content/ingest/1"
             try Data([1]).write(to: URL(fileURLWithPath: arriving))
-            #expect(throws: StoreVerificationError.self) { try StoreVerification(root: root, settingAside: true) }
-            let store = try StoreVerification(root: root, settingAside: false)
-            #expect(try store.verify(blob: digest, settingAside: false)?.damage != nil)
+            #expect(throws: StoreVerificationError.self) { try StoreVerification(root: root, quarantining: true) }
+            let store = try StoreVerification(root: root, quarantining: false)
+            #expect(try store.verify(blob: digest, quarantining: false)?.damage != nil)
             #expect(FileManager.default.fileExists(atPath: file))
             #expect(FileManager.default.fileExists(atPath: arriving))
         }

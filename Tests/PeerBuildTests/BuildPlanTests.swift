@@ -11,9 +11,9 @@ internal import Testing
     ) throws -> BuildPlan {
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: { input }, temporaryDirectory: scratch.make)
-        return try BuildPlan(try BuildOptions.parse(BuildxSyntax.normalized(arguments)), world)
+        return try BuildPlan(try BuildFlags.parse(BuildxSyntax.normalized(arguments)), system)
     }
 
     @Test(arguments: [
@@ -65,7 +65,7 @@ internal import Testing
 
     @Test(
         arguments: [
-            (["-o", "out"], "local", [:], BuildRequest.Target.directory("out")),
+            (["-o", "out"], "local", [:], SolveOptions.Target.directory("out")),
             (["-o", "-"], "tar", [:], .standardOutput),
             (["-o", "type=oci,dest=x.tar,compression=zstd"], "oci", ["compression": "zstd"], .file("x.tar")),
             (["-o", "type=tar,\"dest=a,b.tar\""], "tar", [:], .file("a,b.tar")),
@@ -79,12 +79,12 @@ internal import Testing
                 ["-o", "type=oci,dest=-", "--annotation", "index,manifest:k=v"], "oci",
                 ["annotation-index.k": "v", "annotation-manifest.k": "v"], .standardOutput
             ),
-        ] as [([String], String, [String: String], BuildRequest.Target)])
+        ] as [([String], String, [String: String], SolveOptions.Target)])
     func `outputs become exporters`(
-        flags: [String], type: String, attributes: [String: String], target: BuildRequest.Target
+        flags: [String], type: String, attributes: [String: String], target: SolveOptions.Target
     ) throws {
         let exporters = try Self.plan(flags + ["/tmp"]).request.exporters
-        #expect(exporters == [BuildRequest.Exporter(type: type, attributes: attributes, target: target)])
+        #expect(exporters == [SolveOptions.Exporter(type: type, attributes: attributes, target: target)])
     }
 
     @Test(arguments: [
@@ -115,8 +115,8 @@ internal import Testing
 
     @Test(arguments: ["--builder=b", "--debug", "--squash", "--rm", "--isolation=x", "--security-opt=x"])
     func `a flag without meaning says so`(flag: String) throws {
-        let remarks = try Self.plan([flag, "-o", "type=cacheonly", "/tmp"]).remarks
-        #expect(remarks.count == 1 && remarks[0].hasPrefix(flag.prefix { $0 != "=" } + " has no effect"))
+        let warnings = try Self.plan([flag, "-o", "type=cacheonly", "/tmp"]).warnings
+        #expect(warnings.count == 1 && warnings[0].hasPrefix(flag.prefix { $0 != "=" } + " has no effect"))
     }
 
     @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
@@ -146,7 +146,7 @@ internal import Testing
     @Test func `a local cache that does not exist yet is skipped with a warning`() throws {
         let plan = try Self.plan(["--cache-from", "type=local,src=/no/such/cache", "/tmp"])
         #expect(plan.request.cacheImports.isEmpty)
-        #expect(plan.remarks.contains { $0.contains("/no/such/cache has no cache with the tag latest") })
+        #expect(plan.warnings.contains { $0.contains("/no/such/cache has no cache with the tag latest") })
     }
 
     @Test(arguments: [
@@ -183,8 +183,8 @@ internal import Testing
     @Test func `type cacheonly has no exporter`() throws {
         let plan = try Self.plan(["-o", "type=cacheonly", "/tmp"])
         #expect(plan.request.exporters.isEmpty)
-        #expect(plan.remarks.isEmpty)
-        #expect(try Self.plan(["/tmp"]).remarks.count == 1)
+        #expect(plan.warnings.isEmpty)
+        #expect(try Self.plan(["/tmp"]).warnings.count == 1)
     }
 
     @Test func `host network is asked for as an entitlement`() throws {
@@ -241,7 +241,7 @@ internal import Testing
         flag: String?, environment: [String: String], host: String?, isExplicit: Bool
     ) throws {
         func text(_ host: String) -> String { "tcp://\(host):1234" }
-        let options = try NodeOptions.parse(flag.map { ["-H", text($0)] } ?? [])
+        let options = try ConnectionFlags.parse(flag.map { ["-H", text($0)] } ?? [])
         let choice = try options.choice(environment: environment.mapValues(text))
         #expect(choice.addresses == [host.map { .tcp(host: $0, port: 1234) } ?? .standard])
         #expect(choice.isExplicit == isExplicit)

@@ -37,12 +37,12 @@ internal import Testing
     ) throws {
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: ["SOURCE_DATE_EPOCH": "5", "DOCKER_DEFAULT_PLATFORM": "linux/s390x"],
             standardInput: { [] }, temporaryDirectory: scratch.make)
         try check(
             try ReplayPlan(
-                recorded, try ReplayOptions.parse(["image"] + flags), platform: "linux/amd64", archive: archive, world))
+                recorded, try ReplayFlags.parse(["image"] + flags), platform: "linux/amd64", archive: archive, system))
     }
 
     @Test func `a directory has to be given again, the Dockerfile comes from the provenance`() throws {
@@ -75,7 +75,7 @@ internal import Testing
             #expect(StepPlaces(options: attributes).nodes(of: ["make"]) == ["n1"])
             #expect(plan.request.exporters == [.init(type: "oci", target: .file("/tmp/again.tar"))])
         }
-        #expect(throws: (any Error).self) { try ReplayOptions.parse(["image", "--verify", "--push"]) }
+        #expect(throws: (any Error).self) { try ReplayFlags.parse(["image", "--verify", "--push"]) }
     }
 
     @Test func `no provenance makes this machine's files a context`() throws {

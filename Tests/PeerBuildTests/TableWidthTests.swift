@@ -37,7 +37,7 @@ struct TableWidthTests {
         (news.node, news.record.id) = (node, id)
         news.record.description_p = step
         news.record.recordType = "source.git.checkout"
-        _ = usage.take(news)
+        _ = usage.apply(news)
         var why = Peerbuild_V1_WhyResponse.Step()
         (why.name, why.node, why.against) = (step, node, id)
         why.reasons = [.with { ($0.text, $0.origin) = (id + id, step) }]

@@ -28,7 +28,7 @@ struct UsageReportTests {
             .with { ($0.node, $0.absence) = ("c", "it is dead") },
             .with { ($0.node, $0.done.free, $0.done.total) = ("a", 7_000, 9_000) },
         ]
-        let ended = news.map { report.take($0)?.node }
+        let ended = news.map { report.apply($0)?.node }
         return (report, ended)
     }()
 

@@ -22,18 +22,18 @@ internal import Worker
 extension Node: LocalCache {
     private static let second: Int64 = 1_000_000_000
     /// SQLite alone keeps some mebibytes of journal.
-    private static let ownBytesShown: Int64 = 16 << 20
+    private static let internalBytesMin: Int64 = 16 << 20
     /// In front of a pull's layer: what only says hex digits is a layer.
     static let pullPrefix = "pull:"
     /// Keys that other nodes' digests are searched for in one go; builds have a turn then.
-    private static let keysAtOnce = 1_024
+    private static let keyBatchSize = 1_024
     /// Records of one layer that tell who has it: a base image is part of thousands.
-    private static let recordsCounted = 64
+    private static let recordsPerLayerMax = 64
 
     var stores: NodeStores { root.stores }
 
     package func diskUsage() async throws -> DiskUsageReport {
-        let keepers = try await layerKeepers()
+        let keepers = try await preferredHolders()
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
         let awaited = await coordinator.solver.awaitedHere
@@ -43,7 +43,7 @@ extension Node: LocalCache {
             let directories = directoryUsage(contexts, repositories)
             let records =
                 try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
-                + ownUsage()
+                + internalUsage()
             let disk = FileSystem.space(at: settings.root)
             return DiskUsageReport(
                 records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
@@ -70,7 +70,7 @@ extension Node: LocalCache {
     }
 
     /// Lets the disk's keeper see and remove what lies on it.
-    func keepDisk() async {
+    func startGarbageCollector() async {
         await executing.disk.start(
             GarbageCollector.Account(
                 report: { [weak self] in
@@ -102,7 +102,7 @@ extension Node: LocalCache {
     }
 
     /// Nodes that keep layers of this one longer, as far as their digests tell: whoever has a record has all its layers.
-    private func layerKeepers() async throws -> [Digest: [PeerID]] {
+    private func preferredHolders() async throws -> [Digest: [PeerID]] {
         // A draining node may leave, and counts on this node's copy.
         let staying = Set(peers.cluster.peersInService)
         guard !staying.isEmpty else { return [:] }
@@ -110,7 +110,7 @@ extension Node: LocalCache {
         var rest = Array(Set(keys.values.joined()))[...]
         var holders: [CacheKey: [PeerID]] = [:]
         while !rest.isEmpty {
-            let some = Array(rest.prefix(Self.keysAtOnce))
+            let some = Array(rest.prefix(Self.keyBatchSize))
             rest = rest.dropFirst(some.count)
             for (key, peers) in zip(some, await peers.digests.holders(of: some)) where !peers.isEmpty {
                 holders[key] = peers.filter(staying.contains)
@@ -118,7 +118,7 @@ extension Node: LocalCache {
         }
         return keys.reduce(into: [:]) { keepers, entry in
             // All records that name a layer go with it: who lacks one of them is no keeper.
-            guard entry.value.count <= Self.recordsCounted else { return }
+            guard entry.value.count <= Self.recordsPerLayerMax else { return }
             var counts: [PeerID: Int] = [:]
             for key in entry.value { for peer in holders[key] ?? [] { counts[peer, default: 0] += 1 } }
             keepers[entry.key] = ReplicaRanking.keepers(
@@ -128,11 +128,11 @@ extension Node: LocalCache {
     }
 
     /// The names of those layers that one of their keepers has, and keeps for the lifetime of a lease.
-    private func promised(_ things: [CacheUsage]) async -> Set<String> {
+    private func promised(_ entries: [CacheUsage]) async -> Set<String> {
         var wanted: [PeerID: [Digest]] = [:]
-        for thing in things {
-            guard let layer = Digest(hex: thing.id) else { continue }
-            for keeper in thing.keepers { wanted[keeper, default: []].append(layer) }
+        for entry in entries {
+            guard let layer = Digest(hex: entry.id) else { continue }
+            for keeper in entry.keepers { wanted[keeper, default: []].append(layer) }
         }
         let calls = PeerCalls(dialer: peers.cluster)
         return await withTaskGroup(of: Set<Digest>.self) { group in
@@ -205,12 +205,12 @@ extension Node: LocalCache {
     }
 
     /// What the node keeps for itself, which has limits of its own; a little is not worth a line.
-    private func ownUsage() -> [CacheUsage] {
+    private func internalUsage() -> [CacheUsage] {
         let names = [
             "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
         ]
         let bytes = names.reduce(0) { $0 + DiskShare(of: "\(settings.root)/\($1)").bytes }
-        guard bytes >= Self.ownBytesShown else { return [] }
+        guard bytes >= Self.internalBytesMin else { return [] }
         let created = KeptDirectory(path: settings.root + "/history").facts?.created ?? 0
         var usage = CacheUsage(id: "node", kind: "internal", size: bytes, created: created * Self.second)
         usage.text = "records of builds and of the cache"
@@ -222,7 +222,7 @@ extension Node: LocalCache {
 /// How a node lets go of what it keeps, unless somebody needs it.
 extension Node {
     /// Layers whose records are deleted with one write to the disk; builds wait meanwhile.
-    private static let removedAtOnce = 256
+    private static let removalBatchSize = 256
 
     package func removeUsage(
         _ records: [CacheUsage], removed: @escaping @Sendable (CacheUsage) async throws -> Void
@@ -286,10 +286,10 @@ extension Node {
         await peers.digests.remove(try keys.flatMap { try [$0] + stores.records.aliases(of: $0) })
         do { try await remove(layers, usages, keys, isLast: isLast, promisedUntil, removed) } catch {
             // Whoever was to hear of it has gone: what is left is there for the other nodes again.
-            try await announceAgain(keys)
+            try await readvertise(keys)
             throw error
         }
-        try await announceAgain(keys)
+        try await readvertise(keys)
     }
 
     /// Removes layers whose keys other nodes are no longer told of.
@@ -300,9 +300,9 @@ extension Node {
         if !keys.isEmpty, !peers.cluster.livePeers.isEmpty { try await Task.sleep(for: peers.gossipPeriod) }
         // On a full disk this fails, and must not keep the layers from going; the next garbage collection repeats it.
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
-        for start in stride(from: 0, to: layers.count, by: Self.removedAtOnce) {
+        for start in stride(from: 0, to: layers.count, by: Self.removalBatchSize) {
             let isPromised = promisedUntil.map { ContinuousClock.now < $0 } ?? true
-            let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removedAtOnce)]))
+            let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removalBatchSize)]))
                 .filter { isPromised || usages[$0]?.isElsewhere != true }
             let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
             for layer in gone {
@@ -312,7 +312,7 @@ extension Node {
     }
 
     /// Tells the others of those keys again whose records have stayed.
-    private func announceAgain(_ keys: Set<CacheKey>) async throws {
+    private func readvertise(_ keys: Set<CacheKey>) async throws {
         let entries = try keys.flatMap { key in
             guard let record = try stores.records.record(for: key) else { return [MapEntry]() }
             return try ([key] + stores.records.aliases(of: key)).map {
@@ -352,39 +352,39 @@ extension Node {
 /// What is known of the layers without looking at the disk, kept right in the background.
 extension Node {
     /// Between two writes of the times of use: what a crash may lose of them.
-    private static let usesPeriod = Duration.seconds(60)
+    private static let flushInterval = Duration.seconds(60)
     /// Writes between two comparisons with the disk: an hour.
-    private static let writesPerComparison = 60
+    private static let flushesPerReconciliation = 60
     /// Manifests that are read in one go; then builds have a turn.
-    private static let readAtOnce = 16
-    private static let readPause = Duration.milliseconds(20)
+    private static let readBatchSize = 16
+    private static let readBatchDelay = Duration.milliseconds(20)
 
     /// Writes times of use and compares with the disk, again and again until the task is cancelled.
-    func keepAccounts() async {
+    func maintainLayerMetadata() async {
         var count = 0
         while !Task.isCancelled {
-            if count % Self.writesPerComparison == 0 {
-                do { try await compareLayers() } catch is CancellationError { return } catch {
+            if count % Self.flushesPerReconciliation == 0 {
+                do { try await reconcileLayerSizes() } catch is CancellationError { return } catch {
                     logger.warning("layers cannot be counted", metadata: ["error": "\(error)"])
                 }
             }
             count += 1
-            do { try await Task.sleep(for: Self.usesPeriod) } catch { return }
-            writeUses()
+            do { try await Task.sleep(for: Self.flushInterval) } catch { return }
+            flushUsageTimes()
         }
     }
 
-    func writeUses() {
+    func flushUsageTimes() {
         do { try root.stores.records.flush() } catch {
             logger.warning("cannot write times of use", metadata: ["error": "\(error)"])
         }
     }
 
     /// Finds out the sizes of layers that nobody has told of, such as those of an earlier version.
-    func compareLayers() async throws {
+    func reconcileLayerSizes() async throws {
         let unsized = try root.stores.snapshots.recount()
-        for start in stride(from: 0, to: unsized.count, by: Self.readAtOnce) {
-            let some = unsized[start..<min(unsized.count, start + Self.readAtOnce)]
+        for start in stride(from: 0, to: unsized.count, by: Self.readBatchSize) {
+            let some = unsized[start..<min(unsized.count, start + Self.readBatchSize)]
             try root.stores.records.learn(
                 some.compactMap { layer in
                     guard let created = root.stores.snapshots.created(layer),
@@ -392,7 +392,7 @@ extension Node {
                     else { return nil }
                     return (layer, LayerFacts(bytes: bytes, created: created))
                 })
-            try await Task.sleep(for: Self.readPause)
+            try await Task.sleep(for: Self.readBatchDelay)
         }
     }
 }

@@ -32,7 +32,7 @@ package final class Node: Sendable {
     let logger: Logger
     let jobs = TaskRegistry()
     let root: NodeRoot
-    let peers: PeerParts
+    let peers: ClusterComponents
     let registry: RegistryClient
     let steps: ContainerExecutor
     let executing: ExecutionParts
@@ -44,10 +44,10 @@ package final class Node: Sendable {
     let server: PeerServer
 
     let machine: MachineSampler
-    let addressNews: Mutex<AddressNews>
+    let addressAnnouncer: Mutex<AddressAnnouncer>
     /// Until when the node is not ready; nil once it has met another node, and for a node without seeds.
     let joinDeadline: Mutex<ContinuousClock.Instant?>
-    private let listeners = NewestValue<Void>()
+    private let listeners = LatestValue<Void>()
     private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
 
     var selfID: PeerID { root.selfID }
@@ -61,7 +61,7 @@ package final class Node: Sendable {
         self.settings = settings
         self.logger = logger
         root = try NodeRoot(settings, logger)
-        peers = try await PeerParts(settings, root: root, jobs: jobs, logger: logger)
+        peers = try await ClusterComponents(settings, root: root, jobs: jobs, logger: logger)
 
         let hasClusterKey = root.ring.hasClusterKey
         registry = RegistryClient(
@@ -93,14 +93,14 @@ package final class Node: Sendable {
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
-            live: peers.liveNode(root.stores, jobs),
+            live: peers.dashboardService(root.stores, jobs),
             drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.process.spans, logger: logger)
         machine = MachineSampler(root: root.path)
         joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
-        addressNews = Mutex(AddressNews(peers.toldAddresses))
-        await listen()
+        addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
+        await connectComponents()
     }
 
     private static func stepExecutor(
@@ -156,14 +156,14 @@ package final class Node: Sendable {
     }
 
     /// Lets the floors call each other and this node, which is there as a whole now.
-    private func listen() async {
+    private func connectComponents() async {
         await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in await solver?.invalidated($0) }
         live.show(self)
         if let damage = root.recordsDamage { executing.integrity.note(.records, damage) }
         builds.audience.fulfil(live)
-        await keepDisk()
+        await startGarbageCollector()
         await closePorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.closePorts() } }
     }
@@ -198,7 +198,7 @@ package final class Node: Sendable {
             group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
             group.addTask { await self.watchLoad() }
             group.addTask { await self.coordinator.scout.run() }
-            group.addTask { await self.keepAccounts() }
+            group.addTask { await self.maintainLayerMetadata() }
             group.addTask { await self.executing.disk.run() }
             group.addTask { await self.peers.keys.run() }
             group.addTask { await self.history.run() }
@@ -219,7 +219,7 @@ package final class Node: Sendable {
         if isLeaving { await peers.cluster.leave() }
         await peers.discovery?.stop()
         await jobs.stop()
-        writeUses()
+        flushUsageTimes()
         await peers.links.stop()
         steps.shutdown()
         stores.snapshots.backgroundRemover.finish()
@@ -232,7 +232,7 @@ package final class Node: Sendable {
         guard let discovery = peers.discovery else { return }
         await peers.seeds.foundOnLink([])
         // Anybody on the link can cause a change: there is one look-up at a time.
-        let found = NewestValue<[PeerAddress]>()
+        let found = LatestValue<[PeerAddress]>()
         jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
             await found.forEach { addresses in
                 await seeds.foundOnLink(addresses)

@@ -11,7 +11,7 @@ package enum NodeError: Error, CustomStringConvertible {
     package var description: String {
         switch self {
         case .rootInUse(let root):
-            "another node\(RootHistory(root: root).lastName.map { ", \($0)," } ?? "") uses the root directory \(root); "
+            "another node\(RootMetadata(root: root).lastName.map { ", \($0)," } ?? "") uses the root directory \(root); "
                 + "stop it, or give this one its own --root"
         case .root(let root, let why): "the root directory \(root) cannot be used: \(why)"
         case .publicBind(let address):

@@ -43,7 +43,7 @@ struct PeerServer: Sendable {
     let copies: ContextCopies
     let times: StepTimes
     let history: HistoryServer
-    let live: LiveNode
+    let live: DashboardService
     let doctor: Doctor
     let logger: Logger
     private let spans: SpanQueue?
@@ -51,8 +51,8 @@ struct PeerServer: Sendable {
     private(set) var services = PeerServiceRegistry()
 
     init(
-        stores: NodeStores, peers: PeerParts, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
-        live: LiveNode, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
+        stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
+        live: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         stalls = peers.stalls

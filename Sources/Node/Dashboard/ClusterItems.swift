@@ -12,15 +12,15 @@ internal import Synchronization
 /// their objects.
 final class ClusterItems: LiveCluster {
     /// Pages and terminals at one node.
-    static let watchersMax = 32
+    static let subscribersMax = 32
     /// Bytes of the lines of all nodes.
     private static let bytesMax = 64 << 20
     /// Between two looks at the members.
-    private static let membersPeriod = Duration.seconds(1)
+    private static let membersInterval = Duration.seconds(1)
     /// Before a peer is asked again that has ended its stream.
     private static let retryDelay = (first: Duration.seconds(1), last: Duration.seconds(60))
     /// Turns without news after which a watcher hears the time: both ends then notice a connection that is gone.
-    private static let turnsPerBeat = 8
+    private static let samplesPerKeepalive = 8
     /// The source of the lines about members, which are the watched node's own view.
     private static let viewSource = "-"
 
@@ -32,47 +32,47 @@ final class ClusterItems: LiveCluster {
         mutating func remove(_ source: String) { bytes -= tables.removeValue(forKey: source)?.bytes ?? 0 }
     }
 
-    private let own: OwnItems
+    private let own: LocalItems
     private let dialer: any PeerDialer
-    private let attendance: SubscriberCount
+    private let subscribers: SubscriberCount
     private let state = Mutex(State())
 
-    init(own: OwnItems, dialer: any PeerDialer, jobs: TaskRegistry) {
+    init(own: LocalItems, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.own = own
         self.dialer = dialer
-        attendance = SubscriberCount(limit: Self.watchersMax, jobs: jobs)
+        subscribers = SubscriberCount(limit: Self.subscribersMax, jobs: jobs)
     }
 
     func watch(_ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
-        try await attendance.during {
-            var marks: [String: ItemTable.Mark] = [:]
-            var turns = 0
+        try await subscribers.during {
+            var cursors: [String: ItemTable.Cursor] = [:]
+            var samples = 0
             while true {
-                let lines = news(since: &marks)
-                if !lines.isEmpty || turns.isMultiple(of: Self.turnsPerBeat) {
+                let lines = changes(since: &cursors)
+                if !lines.isEmpty || samples.isMultiple(of: Self.samplesPerKeepalive) {
                     let time = Array("@ \(UnixTime.now() / 1_000_000) now".utf8)
                     try await ItemTable.Changes(lines + [time]).write(write)
                 }
-                turns += 1
-                try await Task.sleep(for: OwnItems.period)
+                samples += 1
+                try await Task.sleep(for: LocalItems.sampleInterval)
             }
         } work: { [self] in
-            await gather()
+            await aggregate()
         }
     }
 
     /// The lines that a watcher lacks, those of each source behind a line that names it.
-    private func news(since marks: inout [String: ItemTable.Mark]) -> [[UInt8]] {
+    private func changes(since cursors: inout [String: ItemTable.Cursor]) -> [[UInt8]] {
         state.withLock { state in
             var lines: [[UInt8]] = []
-            for source in marks.keys where state.tables[source] == nil {
-                marks[source] = nil
+            for source in cursors.keys where state.tables[source] == nil {
+                cursors[source] = nil
                 lines.append(Array("@ \(source) gone".utf8))
             }
             for (source, table) in state.tables {
-                guard let changes = table.changes(since: marks[source]) else { continue }
-                marks[source] = table.mark
-                lines.append(Array("@ \(source) \(changes.isWhole ? "whole" : "more")".utf8))
+                guard let changes = table.changes(since: cursors[source]) else { continue }
+                cursors[source] = table.cursor
+                lines.append(Array("@ \(source) \(changes.isReset ? "whole" : "more")".utf8))
                 lines += changes.lines
             }
             return lines
@@ -80,13 +80,13 @@ final class ClusterItems: LiveCluster {
     }
 
     /// Takes a message of `LiveRequest.watch`.
-    private func take(_ message: [UInt8], from source: String) {
+    private func merge(_ message: [UInt8], from source: String) {
         state.withLock { state in
             if message.first == 1 { state.remove(source) }
             state.count += 1
             var table = state.tables.removeValue(forKey: source) ?? ItemTable(number: state.count)
             let before = table.bytes
-            table.merge(message.dropFirst(), room: Self.bytesMax - state.bytes)
+            table.merge(message.dropFirst(), bytesAvailable: Self.bytesMax - state.bytes)
             state.bytes += table.bytes - before
             state.tables[source] = table
         }
@@ -94,17 +94,17 @@ final class ClusterItems: LiveCluster {
 
     // MARK: While somebody looks
 
-    private func gather() async {
+    private func aggregate() async {
         let followed = Followed()
         await withDiscardingTaskGroup { group in
             group.addTask { [self] in await follow(dialer.selfID, followed) }
             var shown: Set<String> = []
-            while attendance.isWanted {
+            while subscribers.hasSubscribers {
                 for peer in dialer.livePeers.map(\.id) where followed.peers.withLock({ $0.insert(peer).inserted }) {
                     group.addTask { [self] in await follow(peer, followed) }
                 }
                 show(await own.node?.members() ?? [], after: &shown)
-                try? await Task.sleep(for: Self.membersPeriod)
+                try? await Task.sleep(for: Self.membersInterval)
             }
             group.cancelAll()
         }
@@ -122,12 +122,12 @@ final class ClusterItems: LiveCluster {
         var delay = Self.retryDelay.first
         while dialer.isLive(peer), !Task.isCancelled {
             if peer == dialer.selfID {
-                try? await own.watch { take($0, from: source) }
+                try? await own.watch { merge($0, from: source) }
             } else {
                 try? await dialer.withStream(.live, to: peer) { stream in
                     try await stream.send(Peerbuild_Peer_V1_LiveRequest.with { $0.watch = true })
                     while let message = try await stream.receive() {
-                        take(message, from: source)
+                        merge(message, from: source)
                         delay = Self.retryDelay.first
                     }
                 }
@@ -142,7 +142,7 @@ final class ClusterItems: LiveCluster {
         let lines = members.map(Self.line)
         let keys = Set(lines.map(\.key))
         let gone = exchange(&shown, with: keys).subtracting(keys).map { Array("\($0)\t".utf8) }
-        take([0] + (gone + lines.map(\.bytes)).joined(separator: [UInt8(ascii: "\n")]), from: Self.viewSource)
+        merge([0] + (gone + lines.map(\.bytes)).joined(separator: [UInt8(ascii: "\n")]), from: Self.viewSource)
     }
 
     private static func line(of member: MemberView) -> ItemLine {

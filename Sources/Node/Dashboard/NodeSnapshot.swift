@@ -30,13 +30,13 @@ package struct NodeSnapshot: Sendable {
 }
 
 /// The parts of its node that the live page reads.
-package protocol LiveSource: AnyObject, Sendable {
+package protocol DashboardSource: AnyObject, Sendable {
     /// The builds that the node leads now.
-    var stories: [BuildStory] { get }
+    var timelines: [BuildTimeline] { get }
     /// The bytes that came from other nodes lately.
     var pulls: RecentPulls { get }
     /// Its disk and health.
-    func sight() async -> NodeSnapshot
+    func snapshot() async -> NodeSnapshot
     /// All members as the node sees them.
     func members() async -> [MemberView]
 }

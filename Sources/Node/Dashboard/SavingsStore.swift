@@ -11,7 +11,7 @@ internal import Synchronization
 /// Counts what the builds of this node did not have to do, and keeps that over a restart.
 final class SavingsStore: Sendable {
     /// For a holder to say what its steps took.
-    private static let answerLimit = Duration.seconds(3)
+    private static let responseTimeout = Duration.seconds(3)
     /// Holders that are asked for one build, those with the most keys first.
     private static let holdersMax = 8
     /// The maximum number of keys in one request to a holder.
@@ -32,16 +32,16 @@ final class SavingsStore: Sendable {
     var line: ItemLine { state.withLock { $0.hours.line } }
 
     /// Counts a build that is over; the time of a cached step is in its record, at whichever node ran it.
-    func count(_ story: BuildStory, registryBytes: Int64) async {
+    func count(_ timeline: BuildTimeline, registryBytes: Int64) async {
         var counts = HourlySavings.Counts()
         (counts.builds, counts.registryBytes) = (1, registryBytes)
         var (keys, nodes) = ([Digest](), [String?]())
-        for step in story.steps where step.kind == .run {
-            switch step.state(in: story.summary.reference) {
+        for step in timeline.steps where step.kind == .run {
+            switch step.state(in: timeline.summary.reference) {
             case .ran: counts.ran += 1
             case .here, .peer, .cached, .shared:
                 counts.saved += 1
-                guard let key = step.trail.key else { continue }
+                guard let key = step.activity.key else { continue }
                 keys.append(key)
                 nodes.append(step.report?.node)
             case .pending, .queued, .running, .following, .loaded, .failed, .cancelled: break
@@ -70,7 +70,7 @@ final class SavingsStore: Sendable {
             guard !indices.isEmpty else { continue }
             let request = Peerbuild_Peer_V1_LiveRequest.with { $0.costs.keys = indices.map { Data(keys[$0].bytes) } }
             let response: Peerbuild_Peer_V1_LiveResponse? = try? await dialer.call(
-                .live, at: holder, request, timeout: Self.answerLimit)
+                .live, at: holder, request, timeout: Self.responseTimeout)
             for (index, milliseconds) in zip(indices, response?.milliseconds ?? []) { known[index] = milliseconds }
         }
         return known.reduce(0) { $0 + Int64($1) }

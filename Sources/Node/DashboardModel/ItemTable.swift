@@ -13,7 +13,7 @@ package struct ItemTable: Sendable {
     package static let changesMax = 4_096
 
     /// The place of a reader.
-    package struct Mark: Sendable, Hashable {
+    package struct Cursor: Sendable, Hashable {
         fileprivate var table: UInt64
         fileprivate var change: Int
     }
@@ -21,14 +21,14 @@ package struct ItemTable: Sendable {
     /// Lines for a reader; a key and a tab without an object say that the thing is gone.
     package struct Changes: Sendable, Hashable {
         /// Whether the reader has to forget what it had.
-        package var isWhole: Bool
+        package var isReset: Bool
         package var lines: [[UInt8]]
     }
 
     private let number: UInt64
     private var lines: [String: [UInt8]] = [:]
     private var changed: [String] = []
-    private var forgotten = 0
+    private var droppedChanges = 0
     /// Of all lines.
     package private(set) var bytes = 0
 
@@ -36,20 +36,20 @@ package struct ItemTable: Sendable {
     package init(number: UInt64) { self.number = number }
 
     /// The place behind the last change.
-    package var mark: Mark { Mark(table: number, change: forgotten + changed.count) }
+    package var cursor: Cursor { Cursor(table: number, change: droppedChanges + changed.count) }
 
     /// Sets a line; false when the table has no room for it, or would grow by more than `room` bytes.
     @discardableResult
-    package mutating func set(_ line: [UInt8], for key: String, room: Int = .max) -> Bool {
+    package mutating func set(_ line: [UInt8], for key: String, bytesAvailable: Int = .max) -> Bool {
         let old = lines[key]
         guard old != line else { return true }
         let growth = line.count - (old?.count ?? 0)
         guard line.count <= Self.lineBytesMax, old != nil || lines.count < Self.linesMax,
-            growth <= max(0, min(room, Self.bytesMax - bytes))
+            growth <= max(0, min(bytesAvailable, Self.bytesMax - bytes))
         else { return false }
         lines[key] = line
         bytes += growth
-        note(key)
+        recordChange(key)
         return true
     }
 
@@ -57,12 +57,12 @@ package struct ItemTable: Sendable {
     package mutating func remove(_ key: String) {
         guard let old = lines.removeValue(forKey: key) else { return }
         bytes -= old.count
-        note(key)
+        recordChange(key)
     }
 
     /// Takes lines of another node, each with its end; a line that no node would write is left out.
-    package mutating func merge(_ text: ArraySlice<UInt8>, room: Int) {
-        let limit = bytes + room
+    package mutating func merge(_ text: ArraySlice<UInt8>, bytesAvailable: Int) {
+        let limit = bytes + bytesAvailable
         for line in text.split(separator: UInt8(ascii: "\n")) {
             // The stream gives a meaning to a carriage return, and to `@` at the beginning.
             guard let tab = line.firstIndex(of: UInt8(ascii: "\t")), line.first != UInt8(ascii: "@"),
@@ -70,46 +70,46 @@ package struct ItemTable: Sendable {
             else { continue }
             let key = String(decoding: line[..<tab], as: UTF8.self)
             guard key.utf8.elementsEqual(line[..<tab]) else { continue }
-            if tab + 1 == line.endIndex { remove(key) } else { set(Array(line), for: key, room: limit - bytes) }
+            if tab + 1 == line.endIndex { remove(key) } else { set(Array(line), for: key, bytesAvailable: limit - bytes) }
         }
     }
 
     /// The news for a reader at `mark`, or for a new one; nil when there is none.
-    package func changes(since mark: Mark?) -> Changes? {
-        guard let mark, mark.table == number, mark.change >= forgotten else {
-            return Changes(isWhole: true, lines: Array(lines.values))
+    package func changes(since cursor: Cursor?) -> Changes? {
+        guard let cursor, cursor.table == number, cursor.change >= droppedChanges else {
+            return Changes(isReset: true, lines: Array(lines.values))
         }
         var seen: Set<String> = []
-        let keys = changed.dropFirst(mark.change - forgotten).filter { seen.insert($0).inserted }
+        let keys = changed.dropFirst(cursor.change - droppedChanges).filter { seen.insert($0).inserted }
         guard !keys.isEmpty else { return nil }
-        return Changes(isWhole: false, lines: keys.map { lines[$0] ?? Array($0.utf8) + [UInt8(ascii: "\t")] })
+        return Changes(isReset: false, lines: keys.map { lines[$0] ?? Array($0.utf8) + [UInt8(ascii: "\t")] })
     }
 
-    private mutating func note(_ key: String) {
+    private mutating func recordChange(_ key: String) {
         changed.append(key)
         guard changed.count >= 2 * Self.changesMax else { return }
         changed.removeFirst(Self.changesMax)
-        forgotten += Self.changesMax
+        droppedChanges += Self.changesMax
     }
 }
 
 extension ItemTable.Changes {
     /// A piece ends with the first line that makes it this long.
-    package static let pieceBytes = 64 << 10
+    package static let chunkBytes = 64 << 10
 
     /// Gives `write` the lines, each with its end, in pieces, so that a slow reader holds up one piece only.
-    package func write(_ write: (_ piece: [UInt8]) async throws -> Void) async rethrows {
-        var piece: [UInt8] = []
+    package func write(_ write: (_ chunk: [UInt8]) async throws -> Void) async rethrows {
+        var chunk: [UInt8] = []
         for line in lines {
-            piece += line
-            piece.append(UInt8(ascii: "\n"))
-            guard piece.count >= Self.pieceBytes else { continue }
-            try await write(piece)
-            piece = []
+            chunk += line
+            chunk.append(UInt8(ascii: "\n"))
+            guard chunk.count >= Self.chunkBytes else { continue }
+            try await write(chunk)
+            chunk = []
         }
-        if !piece.isEmpty { try await write(piece) }
+        if !chunk.isEmpty { try await write(chunk) }
     }
 
     /// Lines in the order in which they are written.
-    package init(_ lines: [[UInt8]]) { self.init(isWhole: false, lines: lines) }
+    package init(_ lines: [[UInt8]]) { self.init(isReset: false, lines: lines) }
 }

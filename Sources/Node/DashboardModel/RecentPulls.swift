@@ -5,7 +5,7 @@ package struct RecentPulls: Sendable {
     /// Pulls that are kept; the oldest goes first.
     package static let pullsMax = 64
     /// Bytes of a holder that come within a second of its last ones, in nanoseconds, belong to the same pull.
-    private static let pause: Int64 = 1_000_000_000
+    private static let gapMax: Int64 = 1_000_000_000
 
     /// Bytes of one holder without a pause.
     package struct Pull: Sendable, Hashable {
@@ -26,7 +26,7 @@ package struct RecentPulls: Sendable {
     /// Notes bytes that have come at `time`, in nanoseconds since 1970.
     package mutating func add(_ bytes: Int64, from holder: PeerID, at time: Int64) {
         guard bytes > 0 else { return }
-        if let index = pulls.lastIndex(where: { $0.holder == holder }), time - pulls[index].ended < Self.pause {
+        if let index = pulls.lastIndex(where: { $0.holder == holder }), time - pulls[index].ended < Self.gapMax {
             pulls[index].ended = time
             pulls[index].bytes &+= bytes
             return

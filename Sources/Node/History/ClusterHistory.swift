@@ -23,7 +23,7 @@ package final class ClusterHistory: BuildHistory {
     /// How long the end of a build waits for the copy of its record, if it does.
     static let copyPatience = Duration.seconds(2)
     /// Between two looks at whether nodes have gone, and records become too old.
-    static let carePeriod = Duration.seconds(30)
+    static let maintenanceInterval = Duration.seconds(30)
     /// Records in a row that nobody takes, after which a look for missing copies ends until the next turn.
     private static let refusalsMax = 10
     /// Blobs of other nodes whose holder is remembered between two parts of a read.
@@ -129,7 +129,7 @@ package final class ClusterHistory: BuildHistory {
 
     /// Keeps a second copy of each record as nodes come and go, and drops what gets too old, until it is cancelled.
     package func run() async {
-        while (try? await Task.sleep(for: Self.carePeriod)) != nil {
+        while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
             store.expire()
             let live = Set(peers.dialer.livePeers.map(\.id))
             guard copyTurns.withLock({ $0.isDue(live) }) else { continue }

@@ -7,15 +7,15 @@ struct AttachCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "attach", abstract: "Follow the progress of a build and wait for its result")
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Option(help: "Set the type of progress output") var progress: ProgressMode?
     @Argument(help: "Reference of the build") var build: String
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
         let (addresses, tls) = (try node.choice(environment: environment).addresses, node.tls)
-        let shown = ShownBuild(node: node, environment: environment, progress: progress)
-        let result = await shown.showing(then: {}) { [build] display in
+        let runner = BuildRunner(node: node, environment: environment, progress: progress)
+        let result = await runner.withProgress(then: {}) { [build] display in
             do {
                 return try await AttachedBuild(reference: build).follow(atAnyOf: addresses, tls: tls) {
                     Terminal.printError("peerbuild: \($0)")

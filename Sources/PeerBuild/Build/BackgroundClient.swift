@@ -18,7 +18,7 @@ enum BackgroundClient {
     static var isThisProcess: Bool { ProcessInfo.processInfo.environment[variable] != nil }
 
     /// Refuses what only a command that waits for the build can give.
-    static func check(_ options: BuildOptions) throws {
+    static func check(_ options: BuildFlags) throws {
         let late = [
             ("--check or --call", try options.frontendCall != nil), ("--iidfile", options.imageIDFile != nil),
             ("--metadata-file", options.metadataFile != nil),
@@ -28,7 +28,7 @@ enum BackgroundClient {
                 "--detach returns before there is a result for \(flag); leave one of them out "
                     + "(`peerbuild attach` prints the digest of an image)")
         }
-        let streams = [.standardOutput] + paths(of: STDOUT_FILENO).map(BuildRequest.Target.file)
+        let streams = [.standardOutput] + paths(of: STDOUT_FILENO).map(SolveOptions.Target.file)
         if try OutputFlags(options).exporters.contains(where: { streams.contains($0.target) }) {
             throw ValidationError("--detach cannot write an --output to standard output; name a file with dest=FILE")
         }
@@ -53,7 +53,7 @@ enum BackgroundClient {
     }
 
     /// In the background: gives the reference to the command, and lets go of its streams, so that no pipe waits for the build.
-    static func leave(_ reference: String) {
+    static func detach(_ reference: String) {
         try? FileHandle.standardOutput.write(contentsOf: Data(reference.utf8))
         let nothing = open("/dev/null", O_RDWR | O_CLOEXEC)
         if !isNamed(STDIN_FILENO) { dup2(nothing, STDIN_FILENO) }

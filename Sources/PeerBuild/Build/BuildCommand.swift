@@ -7,8 +7,8 @@ struct BuildCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "build", abstract: "Build an image from a Dockerfile", aliases: ["b"])
 
-    @OptionGroup var node: NodeOptions
-    @OptionGroup var options: BuildOptions
+    @OptionGroup var node: ConnectionFlags
+    @OptionGroup var options: BuildFlags
     @Flag(
         name: [.customShort("d"), .long],
         help: "Run the client in the background once the context is uploaded, and print the build's reference")
@@ -16,29 +16,29 @@ struct BuildCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
-        if detach, !BackgroundClient.isThisProcess { return try leaveToBackground() }
-        if !detach { try await ShownBuild.prepareWithoutRoot(node, environment) }
+        if detach, !BackgroundClient.isThisProcess { return try startInBackground() }
+        if !detach { try await BuildRunner.enterUserNamespaceIfNeeded(node, environment) }
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make,
             remoteDockerfile: try await RemoteDockerfile(options.file)?.download())
-        let plan = try BuildPlan(options, world)
+        let plan = try BuildPlan(options, system)
         if let missing = MissingDockerfile(plan.request) { throw missing }
         if isatty(STDOUT_FILENO) == 1, plan.request.exporters.contains(where: { $0.target == .standardOutput }) {
             throw BuildPlanError(
                 usage: "--output would write an archive to the terminal; add dest=FILE, or redirect it")
         }
         var request = plan.request
-        request.credentials = try ShownBuild.credentials(environment)
-        for remark in plan.remarks where !options.quiet { Terminal.printError("peerbuild: \(remark)") }
-        let shown = ShownBuild(
+        request.credentials = try BuildRunner.credentials(environment)
+        for warning in plan.warnings where !options.quiet { Terminal.printError("peerbuild: \(warning)") }
+        let runner = BuildRunner(
             node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
             summarises: try !detach && options.frontendCall == nil)
-        try report(try await shown.run(request))
+        try report(try await runner.run(request))
     }
 
-    private func leaveToBackground() throws {
+    private func startInBackground() throws {
         try BackgroundClient.check(options)
         let reference = try BackgroundClient.start()
         if !options.quiet {
@@ -49,7 +49,7 @@ struct BuildCommand: AsyncParsableCommand {
         Terminal.printResult(reference)
     }
 
-    private func report(_ outcome: BuildRun.Outcome) throws {
+    private func report(_ outcome: ClientBuild.Outcome) throws {
         if let call = try options.frontendCall { return try report(outcome, of: call) }
         let response = outcome.exporterResponse
         let imageID = response["containerimage.config.digest"] ?? response["containerimage.digest"]
@@ -62,7 +62,7 @@ struct BuildCommand: AsyncParsableCommand {
         if options.quiet, let imageID { Terminal.printResult(imageID) }
     }
 
-    private func report(_ outcome: BuildRun.Outcome, of call: FrontendCall) throws {
+    private func report(_ outcome: ClientBuild.Outcome, of call: FrontendCall) throws {
         let (text, status) = call.answer(in: outcome.metadata)
         if let file = options.metadataFile {
             var values = outcome.metadata.mapValues { String(decoding: $0, as: UTF8.self) }

@@ -10,7 +10,7 @@ struct ExplainCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "explain", abstract: "Show where each step of a build ran, and why")
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Option(help: "Format the output") var format = OutputFormat.table
     @Argument(help: "Reference of the build (default: the node's last build)") var build: String?
 
@@ -51,10 +51,10 @@ struct ExplainCommand: AsyncParsableCommand {
             registries \(ByteSize.format(Int64(clamping: response.registryBytes))), \
             amplification \(String(format: "%.2f", amplification))
             """
-        let attemptsYield: TextTable.Yield = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
+        let attemptsOverflow: TextTable.Overflow = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
         let table = TextTable.format(
             ["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows,
-            yielding: [.below("CANDIDATES"), attemptsYield], columns: columns)
+            overflowing: [.below("CANDIDATES"), attemptsOverflow], columns: columns)
         return ["build \(response.ref), home \(response.coordinator)", sums]
             .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }

@@ -15,7 +15,7 @@ actor ProgressDisplay {
     }
 
     func show(_ update: ProgressUpdate) {
-        summary.note(update)
+        summary.record(update)
         write(printer.text(for: update))
     }
 

@@ -9,7 +9,7 @@ struct WhyCommand: AsyncParsableCommand {
         commandName: "why", abstract: "Show the cause of a cache miss",
         discussion: "Works on any node, for all finished builds of the cluster.")
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Option(help: "Reference of the build (default: the last build with a matching step)") var build: String?
     @Option(help: "Reference of the build to compare with (default: the last similar build)") var against: String?
     @Option(help: "Format the output") var format = OutputFormat.table

@@ -9,22 +9,22 @@ struct DiskUsageCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "du", abstract: "Show the disk usage of the build cache")
 
-    @OptionGroup var options: NodeOptions
-    @OptionGroup var nodes: CacheNodes
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var nodes: NodeSelectionFlags
     @Option(help: "Filter the records, such as type==regular") var filter: [String] = []
     @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
         let (names, filter) = (nodes.node, filter)
         let printer = UsagePrinter(format, of: .kept)
-        try await printer.show(askedFor: names) { tell in
-            try await options.withNode { try await $0.diskUsage(at: names, filter: filter, tell: tell) }
+        try await printer.show(requestedNodes: names) { onEvent in
+            try await options.withNode { try await $0.diskUsage(at: names, filter: filter, onEvent: onEvent) }
         }
     }
 }
 
 /// Whose cache a command is about.
-struct CacheNodes: ParsableArguments {
+struct NodeSelectionFlags: ParsableArguments {
     @Option(help: "Select a node by name (repeatable; default: all nodes)") var node: [String] =
         []
 }

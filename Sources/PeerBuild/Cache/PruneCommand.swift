@@ -10,8 +10,8 @@ struct PruneCommand: AsyncParsableCommand {
         commandName: "prune", abstract: "Remove build cache",
         discussion: "Sizes apply to each node, not to the cluster as a whole.")
 
-    @OptionGroup var options: NodeOptions
-    @OptionGroup var nodes: CacheNodes
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var nodes: NodeSelectionFlags
     @Option(help: "Filter the records, such as type==regular") var filter: [String] = []
     @Flag(help: "Include shared and internal records") var all = false
     @Option(help: "Keep records that were used within this time, such as 48h") var keepDuration: DurationArgument?
@@ -30,8 +30,8 @@ struct PruneCommand: AsyncParsableCommand {
         request.minFreeSpace = minFreeSpace?.bytes ?? 0
         let names = nodes.node
         let printer = UsagePrinter(format, of: .removed)
-        try await printer.show(askedFor: names) { [request] tell in
-            try await options.withNode { try await $0.prune(request, at: names, tell: tell) }
+        try await printer.show(requestedNodes: names) { [request] onEvent in
+            try await options.withNode { try await $0.prune(request, at: names, onEvent: onEvent) }
         }
     }
 }

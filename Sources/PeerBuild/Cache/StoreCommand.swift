@@ -23,7 +23,7 @@ struct StoreCommand: AsyncParsableCommand {
 
         func run() async throws {
             try NamespaceEntry.enter()
-            let store = try StoreVerification(root: root ?? LoadedConfiguration.defaultRoot, settingAside: repair)
+            let store = try StoreVerification(root: root ?? LoadedConfiguration.defaultRoot, quarantining: repair)
             let damagedBlobs = try verifyBlobs(of: store)
             let damagedLayers = try verifyLayers(of: store)
             if damagedBlobs + damagedLayers > 0 { throw ExitCode(1) }
@@ -34,7 +34,7 @@ struct StoreCommand: AsyncParsableCommand {
             var (count, damaged) = (0, 0)
             var bytes: Int64 = 0
             for digest in try store.blobs() {
-                guard let blob = try store.verify(blob: digest, settingAside: repair) else { continue }
+                guard let blob = try store.verify(blob: digest, quarantining: repair) else { continue }
                 count += 1
                 bytes += blob.bytes
                 guard let damage = blob.damage else { continue }
@@ -50,7 +50,7 @@ struct StoreCommand: AsyncParsableCommand {
             var (count, damaged) = (0, 0)
             for layer in try store.layers() {
                 count += 1
-                let lines = try store.verify(layer, settingAside: repair)
+                let lines = try store.verify(layer, quarantining: repair)
                 if !lines.isEmpty { damaged += 1 }
                 for line in lines { Terminal.printResult(line) }
             }

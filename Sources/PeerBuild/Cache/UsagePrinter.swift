@@ -19,11 +19,11 @@ final class UsagePrinter: Sendable {
     ///
     /// - Throws: what `call` throws, or an exit status when a node has failed, or one of `names` was not asked.
     func show(
-        askedFor names: [String],
-        _ call: (_ tell: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void) async throws -> Void
+        requestedNodes names: [String],
+        _ call: (_ onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void) async throws -> Void
     ) async throws {
         let result: Result<Void, any Error>
-        do { result = .success(try await call { self.take($0) }) } catch { result = .failure(error) }
+        do { result = .success(try await call { self.apply($0) }) } catch { result = .failure(error) }
         let report = report.withLock(\.self)
         if format == .table, !report.nodes.isEmpty {
             if purpose == .kept {
@@ -36,10 +36,10 @@ final class UsagePrinter: Sendable {
         if !isWhole { throw ExitCode(ExitStatus.failed) }
     }
 
-    private func take(_ news: Peerbuild_V1_NodeUsage) {
-        let ended = report.withLock { $0.take(news) }
-        if case .record(let record) = news.event, purpose == .removed, format == .table {
-            Terminal.printResult(TextTable.paragraph("\(news.node)  \(record.id)  \(ByteSize.format(record.size))"))
+    private func apply(_ response: Peerbuild_V1_NodeUsage) {
+        let ended = report.withLock { $0.apply(response) }
+        if case .record(let record) = response.event, purpose == .removed, format == .table {
+            Terminal.printResult(TextTable.paragraph("\(response.node)  \(record.id)  \(ByteSize.format(record.size))"))
         }
         guard let ended else { return }
         if let reason = ended.error ?? ended.absence { Terminal.printError("peerbuild: node \(ended.node): \(reason)") }

@@ -40,10 +40,10 @@ struct UsageReport: Sendable, Hashable {
     }
 
     /// Adds what a node says; returns the node when that was the last of it.
-    mutating func take(_ news: Peerbuild_V1_NodeUsage) -> Node? {
-        var node = nodes[news.node] ?? Node(node: news.node)
-        defer { nodes[news.node] = node }
-        switch news.event {
+    mutating func apply(_ response: Peerbuild_V1_NodeUsage) -> Node? {
+        var node = nodes[response.node] ?? Node(node: response.node)
+        defer { nodes[response.node] = node }
+        switch response.event {
         case .record(let message):
             let record = Record(message)
             node.records.append(record)
@@ -67,7 +67,7 @@ struct UsageReport: Sendable, Hashable {
     func recordTable(now: TimeInterval, columns: Int = Terminal.resultColumns) -> String {
         TextTable.format(
             Self.recordHeader, sorted.flatMap { node in node.records.map { [node.node] + $0.cells(now: now) } },
-            yielding: [.hidden("ID"), .below("DESCRIPTION")], columns: columns)
+            overflowing: [.hidden("ID"), .below("DESCRIPTION")], columns: columns)
     }
 
     /// The nodes that have told anything, and their sum.

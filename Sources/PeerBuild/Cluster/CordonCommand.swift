@@ -9,7 +9,7 @@ struct CordonCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "cordon", abstract: "Stop scheduling steps on a node; it still coordinates builds")
 
-    @OptionGroup var options: NodeOptions
+    @OptionGroup var options: ConnectionFlags
     @Argument(help: "Name or ID of the node") var node: String
 
     func run() async throws {

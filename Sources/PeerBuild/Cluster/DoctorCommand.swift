@@ -20,7 +20,7 @@ struct DoctorCommand: AsyncParsableCommand {
             settings that `peerbuild node` would have. Exits with 1 if a check finds an error.
             """)
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Option(help: "Configuration file of a node that is not running yet") var config: String?
     @Option(help: "Format the output") var format = OutputFormat.table
 
@@ -33,7 +33,7 @@ struct DoctorCommand: AsyncParsableCommand {
             guard try !node.choice(environment: environment).isExplicit, !error.failures.contains(where: \.isDenied)
             else { throw error }
             findings += await diagnoseMachine(environment)
-        } catch let error as CallFailure {
+        } catch let error as CallError {
             findings.append(Finding(.error, .node, describing: error.description))
         }
         let report = DoctorReport(findings: findings)

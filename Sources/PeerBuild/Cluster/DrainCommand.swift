@@ -10,8 +10,8 @@ struct DrainCommand: AsyncParsableCommand {
         commandName: "drain", abstract: "Let a node finish its work and replicate its cache to other nodes",
         discussion: "The node accepts no new steps or builds until it is uncordoned or restarted.")
 
-    @OptionGroup var options: NodeOptions
-    @OptionGroup var drain: DrainOptions
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var drain: DrainFlags
     @Argument(help: "Name or ID of the node") var node: String
 
     func validate() throws {
@@ -21,14 +21,14 @@ struct DrainCommand: AsyncParsableCommand {
     func run() async throws {
         let last = try await options.withNode { [drain, node] in try await drain.run(node, over: $0) }
         guard last.complete else {
-            throw CallFailure("\(last.text); it stays out of service, and you can drain it again")
+            throw CallError("\(last.text); it stays out of service, and you can drain it again")
         }
         Terminal.printResult(last.text)
     }
 }
 
 /// How long a command waits for a drain.
-struct DrainOptions: ParsableArguments {
+struct DrainFlags: ParsableArguments {
     @Option(help: "Maximum time to wait, such as 10m (default: the node's --drain-timeout)") var timeout: DurationArgument?
 
     func validate() throws {

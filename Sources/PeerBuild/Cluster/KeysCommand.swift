@@ -16,7 +16,7 @@ struct KeysCommand: AsyncParsableCommand {
     struct List: AsyncParsableCommand {
         static let configuration = CommandConfiguration(commandName: "list", abstract: "List the keys of a node")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
 
         func run() async throws { try await KeysCommand.run(node, .list, format: format) }
@@ -28,7 +28,7 @@ struct KeysCommand: AsyncParsableCommand {
             discussion:
                 "The key is read from a file or standard input, because other users can see command lines.")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
         @Argument(help: "File with one key from `peerbuild keygen`, or - for standard input") var file: String
 
@@ -62,7 +62,7 @@ struct KeysCommand: AsyncParsableCommand {
     struct Use: AsyncParsableCommand {
         static let configuration = CommandConfiguration(commandName: "use", abstract: "Encrypt with an installed key")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
         @Argument(help: "Prefix of the key's fingerprint") var key: String
 
@@ -74,7 +74,7 @@ struct KeysCommand: AsyncParsableCommand {
             commandName: "remove",
             abstract: "Retire a key; it is still accepted during its grace period (--key-grace)")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
         @Argument(help: "Prefix of the key's fingerprint") var key: String
 
@@ -86,14 +86,14 @@ struct KeysCommand: AsyncParsableCommand {
             commandName: "rotate",
             abstract: "Install and use a new key on all nodes, and retire the other keys")
 
-        @OptionGroup var node: NodeOptions
+        @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
 
         func run() async throws { try await KeysCommand.run(node, .rotate, format: format) }
     }
 
     private static func run(
-        _ node: NodeOptions, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
+        _ node: ConnectionFlags, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
     ) async throws {
         let keys = try await node.withNode { try await $0.keys(action, key) }.map(StatusReport.Key.init)
         switch format {

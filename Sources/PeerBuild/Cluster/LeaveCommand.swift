@@ -9,8 +9,8 @@ struct LeaveCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it")
 
-    @OptionGroup var options: NodeOptions
-    @OptionGroup var drain: DrainOptions
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var drain: DrainFlags
 
     func run() async throws {
         try await options.withNode { [drain] connection in

@@ -11,7 +11,7 @@ struct StatusCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "status", abstract: "Show the cluster's nodes and running builds")
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Flag(help: "Refresh every second until interrupted") var watch = false
     @Option(help: "Format the output") var format = OutputFormat.table
 

@@ -126,11 +126,11 @@ struct StatusReport: Encodable, Hashable {
     }
 
     func table(columns: Int = Terminal.resultColumns) -> String {
-        let platforms: TextTable.Yield =
+        let platforms: TextTable.Overflow =
             Set(members.map(\.platforms)).count > 1 ? .below("PLATFORMS") : .hidden("PLATFORMS")
         var text = TextTable.format(
             Member.header, members.map(\.cells),
-            yielding: [
+            overflowing: [
                 .below("LABELS"), platforms, .hidden("KEYS"), .hidden("AGE"), .hidden("MEMORY FREE"), .below("ADDRESS"),
                 .hidden("CPU"),
             ], columns: columns)
@@ -146,7 +146,7 @@ struct StatusReport: Encodable, Hashable {
         }
         let header = ["BUILD", "HOME", "DONE", "CACHED", "RUNNING", "STARTED"]
         return text + "\n\n"
-            + TextTable.format(header, buildRows, yielding: [.below("STARTED"), .below("HOME")], columns: columns)
+            + TextTable.format(header, buildRows, overflowing: [.below("STARTED"), .below("HOME")], columns: columns)
     }
 }
 

@@ -14,20 +14,20 @@ struct TopCommand: AsyncParsableCommand {
     /// The only picture waits this long for nodes that say nothing.
     private static let patience = Duration.seconds(3)
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Flag(help: "Print the view once and exit, as without a terminal") var once = false
 
     func run() async throws {
         let isLive = !once && isatty(STDOUT_FILENO) == 1
-        let picture = Mutex(TopPicture())
+        let view = Mutex(TopView())
         let start = ContinuousClock.now
         try await node.withNode { connection in
             try await connection.watch { lines in
-                picture.withLock { picture in
-                    guard picture.take(lines) else { return true }
-                    guard isLive || picture.isComplete || .now - start > Self.patience else { return true }
+                view.withLock { view in
+                    guard view.apply(lines) else { return true }
+                    guard isLive || view.isComplete || .now - start > Self.patience else { return true }
                     let size = Self.size
-                    let rows = picture.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
+                    let rows = view.rows(columns: size.columns, rowsMax: isLive ? size.rows - 1 : .max)
                     // Over the last picture, so that nothing flickers, and an interrupt leaves nothing to restore.
                     let screen = "\u{1B}[H" + rows.joined(separator: "\u{1B}[K\n") + "\u{1B}[J"
                     Terminal.printResult(isLive ? screen : rows.joined(separator: "\n"))

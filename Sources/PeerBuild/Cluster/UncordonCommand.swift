@@ -9,7 +9,7 @@ struct UncordonCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "uncordon", abstract: "Return a cordoned or drained node to service")
 
-    @OptionGroup var options: NodeOptions
+    @OptionGroup var options: ConnectionFlags
     @Argument(help: "Name or ID of the node") var node: String
 
     func run() async throws {

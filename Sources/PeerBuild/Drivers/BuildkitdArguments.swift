@@ -12,10 +12,10 @@ struct BuildkitdArguments {
     static let socket = "unix:///run/buildkit/buildkitd.sock"
 
     /// Flags that tune parts which a node does not have: those without a value, and those with one.
-    private static let idleSwitches: Set<String> = [
+    private static let ignoredSwitches: Set<String> = [
         "rootless", "oci-worker-rootless", "save-cache-debug",
     ]
-    private static let idleOptions: Set<String> = [
+    private static let ignoredOptions: Set<String> = [
         "debugaddr", "group", "otel-socket-path", "oci-worker-snapshotter", "oci-cni-pool-size",
     ]
     /// Flags that are a setting of the node under another name.
@@ -24,7 +24,7 @@ struct BuildkitdArguments {
         "oci-worker-binary": "runtime", "allow-insecure-entitlement": "allow-insecure-entitlement", "addr": "addr",
     ]
     /// Flags whose meaning a node cannot give, by their beginning.
-    private static let refused = ["oci-", "containerd-", "proxy-network"]
+    private static let unsupportedPrefixes = ["oci-", "containerd-", "proxy-network"]
 
     /// The arguments for `peerbuild node`.
     private(set) var passed: [String] = []
@@ -60,7 +60,7 @@ struct BuildkitdArguments {
     /// False if buildkitd has no such flag without a value.
     private mutating func readSwitch(_ name: String, _ text: String?) -> Bool {
         let known = ["debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled"]
-        guard Self.idleSwitches.contains(name) || known.contains(name) else { return false }
+        guard Self.ignoredSwitches.contains(name) || known.contains(name) else { return false }
         guard let isOn = BuildxSyntax.boolean(text ?? "true") else {
             problems.append("--\(name): \"\(text ?? "")\" must be true or false")
             return true
@@ -79,13 +79,13 @@ struct BuildkitdArguments {
     /// False if the flag is for `peerbuild node` to read.
     private mutating func readOption(_ name: String, _ inline: String?, _ rest: inout ArraySlice<String>) -> Bool {
         guard
-            Self.renamed[name] != nil || Self.idleOptions.contains(name) || Self.refused.contains(where: name.hasPrefix)
+            Self.renamed[name] != nil || Self.ignoredOptions.contains(name) || Self.unsupportedPrefixes.contains(where: name.hasPrefix)
         else { return false }
         let origin = "--\(name)"
         // An unknown flag may have no value, and the next argument is a flag then.
         let text = inline ?? (rest.first?.hasPrefix("-") == false ? rest.removeFirst() : "")
         switch name {
-        case _ where Self.idleOptions.contains(name): values.warnings.append("\(origin) has no effect in PeerBuild")
+        case _ where Self.ignoredOptions.contains(name): values.warnings.append("\(origin) has no effect in PeerBuild")
         case "oci-worker" where text == "auto" || BuildxSyntax.boolean(text) == true: break
         case "containerd-worker" where text == "auto" || BuildxSyntax.boolean(text) == false: break
         case "oci-worker-gc-keepstorage": readSpace(text, origin: origin)

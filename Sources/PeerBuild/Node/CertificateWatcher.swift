@@ -7,7 +7,7 @@ internal import Logging
 ///
 /// It polls by path, because Kubernetes replaces a symlink above the files, which a watch on them would miss.
 struct CertificateWatcher: Sendable {
-    private static let period = Duration.seconds(1)
+    private static let pollInterval = Duration.seconds(1)
 
     private let paths: [String]
     private let initial: [Data?]
@@ -22,7 +22,7 @@ struct CertificateWatcher: Sendable {
     func run(api: APIServer, https: HTTPServer?, logger: Logger) async {
         var (loaded, previous) = (initial, initial)
         var reported: [Data?]?
-        while (try? await Task.sleep(for: Self.period)) != nil {
+        while (try? await Task.sleep(for: Self.pollInterval)) != nil {
             let current = paths.map { FileManager.default.contents(atPath: $0) }
             defer { previous = current }
             // Files that are replaced one by one are loaded once they have stopped changing.

@@ -9,13 +9,13 @@ internal import Daemon
 ///
 /// Its state stays, in the user's state directory (XDG Base Directory Specification), so that the next build is warm.
 struct EmbeddedNode {
-    private static let stopGrace = Duration.milliseconds(200)
+    private static let shutdownGracePeriod = Duration.milliseconds(200)
     private static let name = "embedded"
     /// Longest wait for other commands that use the state directory, and the time between two looks.
-    private static let turnLimit = Duration.seconds(3_600)
-    private static let lookPeriod = Duration.milliseconds(200)
+    private static let lockTimeout = Duration.seconds(3_600)
+    private static let lockPollInterval = Duration.milliseconds(200)
     /// A node writes its name into the directory soon after it has locked it.
-    private static let namingLimit = Duration.seconds(2)
+    private static let nameFileTimeout = Duration.seconds(2)
 
     /// Where its client API listens: `unix:///PATH`.
     let address: String
@@ -29,26 +29,26 @@ struct EmbeddedNode {
     static func start() async throws -> EmbeddedNode {
         let environment = ProcessInfo.processInfo.environment
         let start = ContinuousClock.now
-        var hasSaid = false
+        var hasWarned = false
         while true {
             do {
                 return try await attempt(environment)
             } catch NodeError.rootInUse(let root) {
                 let last = (try? String(contentsOfFile: root + "/name", encoding: .utf8)) ?? ""
                 let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
-                guard start.duration(to: .now) < (isCommand ? turnLimit : namingLimit) else {
+                guard start.duration(to: .now) < (isCommand ? lockTimeout : nameFileTimeout) else {
                     throw NodeServiceError(
                         BuildPlanError(
                             "another \(isCommand ? "build still" : "node") uses \(root); end it, name a node with --addr, "
                                 + "or set XDG_STATE_HOME to another directory"))
                 }
-                if isCommand, !hasSaid {
-                    hasSaid = true
+                if isCommand, !hasWarned {
+                    hasWarned = true
                     Terminal.printError(
                         "peerbuild: waiting for another build that uses \(root); with `peerbuild node` running, "
                             + "builds go side by side")
                 }
-                try await Task.sleep(for: lookPeriod)
+                try await Task.sleep(for: lockPollInterval)
             } catch {
                 throw NodeServiceError(error)
             }
@@ -76,7 +76,7 @@ struct EmbeddedNode {
     }
 
     func stop() async {
-        await running.stop(grace: Self.stopGrace)
+        await running.stop(grace: Self.shutdownGracePeriod)
         try? FileManager.default.removeItem(atPath: directory)
     }
 

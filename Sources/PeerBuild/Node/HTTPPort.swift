@@ -61,13 +61,13 @@ struct HTTPPort {
     /// Begins to answer requests.
     func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {
         let node = running.node
-        if let page = sharedURL ?? node.pageURL { node.live.servesPage(at: page, isShared: sharedURL != nil) }
+        if let page = sharedURL ?? node.dashboardURL { node.live.setURL(at: page, isShared: sharedURL != nil) }
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let server = try HTTPServer(listening: socket.descriptor, access: access, openPaths: Routes.openPaths) {
-            await routes.answer($0)
+            await routes.respond($0)
         }
         let moved = takenPort.map { "; port \($0) is taken, and --http chooses another" } ?? ""
-        logger.notice("page and metrics are at \(node.pageURL ?? "\(address)")\(moved)")
+        logger.notice("page and metrics are at \(node.dashboardURL ?? "\(address)")\(moved)")
         return server
     }
 }

@@ -10,7 +10,7 @@ internal import Rootless
 
 extension NodeCommand {
     /// Steps and connections that may end by themselves after the word to stop, before they are ended.
-    private static let stopGrace = Duration.seconds(3)
+    private static let shutdownGracePeriod = Duration.seconds(3)
 
     /// Runs a node until it is told to stop: by a signal, or by `peerbuild leave`.
     static func serve(_ loaded: LoadedConfiguration, inherited: InheritedSockets) async throws {
@@ -39,12 +39,12 @@ extension NodeCommand {
                 logger.warning(
                     "gc is off, so --cache-min-free and gcpolicy tables have no effect; only the hard limit is enforced")
             }
-            ServiceNotice.ready.send(logger: logger)
+            SystemdNotification.ready.send(logger: logger)
             let https = configuration.process.httpHasTLS ? web : nil
             let reloading = Task { await certificates?.run(api: service.server, https: https, logger: logger) }
             defer { reloading.cancel() }
-            await service.untilToldToStop(logger: logger, notification: .stopping(after: configuration.cluster.drainTimeout))
-            await service.stop(grace: stopGrace)
+            await service.waitForShutdown(logger: logger, notification: .stopping(after: configuration.cluster.drainTimeout))
+            await service.stop(grace: shutdownGracePeriod)
             await web?.stop()
         } catch {
             throw NodeServiceError(error)
@@ -113,27 +113,27 @@ final class RunningNode: Sendable {
     /// Returns when the drain is over that SIGTERM or SIGINT begins, at a second signal, or when the node has left the cluster.
     ///
     /// Ends neither the node nor its client API. The service manager gets the `notice` when the drain begins.
-    func untilToldToStop(logger: Logger, notification: ServiceNotice) async {
-        let (words, told) = AsyncStream.makeStream(of: Void.self)
-        let (firsts, first) = AsyncStream.makeStream(of: Void.self)
-        let signals = Interrupts(counting: { ($0 == 1 ? first : told).yield() })
+    func waitForShutdown(logger: Logger, notification: SystemdNotification) async {
+        let (stopEvents, requestStop) = AsyncStream.makeStream(of: Void.self)
+        let (drainEvents, startDrain) = AsyncStream.makeStream(of: Void.self)
+        let signals = Interrupts(counting: { ($0 == 1 ? startDrain : requestStop).yield() })
         // No task group: it would wait for children that end with `stop` only, or cancel the calls under way with them.
         let drain = Task { [node] in
-            for await _ in firsts {
+            for await _ in drainEvents {
                 notification.send(logger: logger)
                 await node.drainBeforeStop()
-                told.yield()
+                requestStop.yield()
             }
         }
         Task { [work] in
             _ = await work.result
-            told.yield()
+            requestStop.yield()
         }
         Task { [serving] in
             if case .failure(let error) = await serving.result { logger.error("the client API ended: \(error)") }
-            told.yield()
+            requestStop.yield()
         }
-        for await _ in words { break }
+        for await _ in stopEvents { break }
         signals.ignore()
         drain.cancel()
     }

@@ -14,8 +14,8 @@ struct ReplayCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "replay", abstract: "Rebuild an image from its provenance")
 
-    @OptionGroup var node: NodeOptions
-    @OptionGroup var options: ReplayOptions
+    @OptionGroup var node: ConnectionFlags
+    @OptionGroup var options: ReplayFlags
 
     func run() async throws {
         do { try await replay() } catch {
@@ -32,10 +32,10 @@ struct ReplayCommand: AsyncParsableCommand {
 
     private func replay() async throws {
         let environment = ProcessInfo.processInfo.environment
-        try await ShownBuild.prepareWithoutRoot(node, environment)
+        try await BuildRunner.enterUserNamespaceIfNeeded(node, environment)
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let credentials = try ShownBuild.credentials(environment)
+        let credentials = try BuildRunner.credentials(environment)
         let wanted = try options.platform.map { text in
             guard let platform = Platform(text) else {
                 throw BuildPlanError(usage: "--platform \(text): no such platform")
@@ -45,19 +45,19 @@ struct ReplayCommand: AsyncParsableCommand {
         let image = try await StoredImage(in: try await store(credentials, scratch), platform: wanted)
         let recorded = try Self.recorded(image)
         let archive = options.verify ? try scratch.make() + "/image.tar" : nil
-        let world = BuildPlan.World(
+        let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: { [] }, temporaryDirectory: scratch.make)
         let plan: ReplayPlan
         do {
             plan = try ReplayPlan(
-                recorded, options, platform: image.platform.description, archive: archive, world)
+                recorded, options, platform: image.platform.description, archive: archive, system)
         } catch let error as BuildPlanError {
             throw BuildPlanError(ReplayReport.line("\(options.image): \(error)"))
         }
-        for remark in plan.remarks { Terminal.printError("peerbuild: \(remark)") }
+        for warning in plan.warnings { Terminal.printError("peerbuild: \(warning)") }
         var request = plan.request
         request.credentials = credentials
-        let outcome = try await ShownBuild(node: node, environment: environment, progress: options.progress)
+        let outcome = try await BuildRunner(node: node, environment: environment, progress: options.progress)
             .run(request)
         if let file = options.metadataFile {
             try OutputPath.write(

@@ -5,25 +5,25 @@ internal import Provenance
 
 /// What a node is asked for to build an image again from its provenance.
 struct ReplayPlan {
-    private(set) var request: BuildRequest
+    private(set) var request: SolveOptions
     /// Remarks for the user before the build.
-    let remarks: [String]
+    let warnings: [String]
 
     /// Plans the build of `platform`; with an `archive` it is to run all steps again and to end there.
     init(
-        _ recorded: RecordedBuild, _ options: ReplayOptions, platform: String, archive: String?,
-        _ world: BuildPlan.World
+        _ recorded: RecordedBuild, _ options: ReplayFlags, platform: String, archive: String?,
+        _ system: BuildPlan.ClientSystem
     ) throws {
-        let (context, file) = try Self.inputs(of: recorded, options, world)
+        let (context, file) = try Self.inputs(of: recorded, options, system)
         // Both would change the result.
-        var world = world
-        world.environment["SOURCE_DATE_EPOCH"] = nil
-        world.environment["DOCKER_DEFAULT_PLATFORM"] = nil
-        let flags = try BuildOptions.parse(
+        var system = system
+        system.environment["SOURCE_DATE_EPOCH"] = nil
+        system.environment["DOCKER_DEFAULT_PLATFORM"] = nil
+        let flags = try BuildFlags.parse(
             options.buildArguments(context: context, file: file, platform: platform))
-        let plan = try BuildPlan(flags, world)
+        let plan = try BuildPlan(flags, system)
         request = plan.request
-        remarks = archive == nil ? plan.remarks : []
+        warnings = archive == nil ? plan.warnings : []
         try Self.check(recorded.secrets, request.secrets.keys, "--secret id=")
         try Self.check(recorded.agents, request.sshAgents.keys, "--ssh ")
         request.frontend = recorded.frontend
@@ -34,7 +34,7 @@ struct ReplayPlan {
                 identifier: $0.identifier, isPattern: $0.isPattern, replacement: $0.replacement,
                 attributes: $0.attributes)
         }
-        try addDockerfile(recorded, world)
+        try addDockerfile(recorded, system)
         guard let archive else {
             // So that the new image can be built again too; other outputs would get a file more.
             let isStored = request.exporters.allSatisfy { ["image", "oci"].contains($0.type) }
@@ -53,7 +53,7 @@ struct ReplayPlan {
 
     /// The context and the path of the Dockerfile.
     private static func inputs(
-        of recorded: RecordedBuild, _ options: ReplayOptions, _ world: BuildPlan.World
+        of recorded: RecordedBuild, _ options: ReplayFlags, _ system: BuildPlan.ClientSystem
     ) throws -> (context: String, file: String) {
         var given = Set(options.buildContexts.map { String($0.prefix { $0 != "=" }) })
         if options.context != nil { given.insert("context") }
@@ -74,20 +74,20 @@ struct ReplayPlan {
             }
             return (address, options.file ?? recorded.filename)
         }
-        let context = try options.context ?? world.temporaryDirectory()
+        let context = try options.context ?? system.temporaryDirectory()
         if let file = options.file { return (context, file) }
         guard let text = recorded.dockerfile else {
             throw BuildPlanError("its provenance has no Dockerfile: give it with --file")
         }
-        return (context, try write(text, recorded, beside: options.context, world))
+        return (context, try write(text, recorded, beside: options.context, system))
     }
 
     /// Writes the recorded Dockerfile, with the list of ignored files that belongs to it.
     private static func write(
-        _ text: [UInt8], _ recorded: RecordedBuild, beside context: String?, _ world: BuildPlan.World
+        _ text: [UInt8], _ recorded: RecordedBuild, beside context: String?, _ system: BuildPlan.ClientSystem
     ) throws -> String {
         let name = URL(fileURLWithPath: "/" + recorded.filename).lastPathComponent
-        let path = try world.temporaryDirectory() + "/" + (name == "/" ? BuildPlan.defaultDockerfile : name)
+        let path = try system.temporaryDirectory() + "/" + (name == "/" ? BuildPlan.defaultDockerfile : name)
         try Data(text).write(to: URL(fileURLWithPath: path))
         if let context {
             let ignored = context + "/" + name + ".dockerignore"
@@ -99,11 +99,11 @@ struct ReplayPlan {
     }
 
     /// A client may have had the Dockerfile of a context that it did not have.
-    private mutating func addDockerfile(_ recorded: RecordedBuild, _ world: BuildPlan.World) throws {
+    private mutating func addDockerfile(_ recorded: RecordedBuild, _ system: BuildPlan.ClientSystem) throws {
         guard recorded.context != nil, let name = recorded.options["dockerfilekey"],
             request.directories[name] == nil, let text = recorded.dockerfile
         else { return }
-        let file = try Self.write(text, recorded, beside: nil, world)
+        let file = try Self.write(text, recorded, beside: nil, system)
         request.directories[name] = URL(fileURLWithPath: file).deletingLastPathComponent().path
         request.attributes["filename"] = URL(fileURLWithPath: file).lastPathComponent
     }

@@ -65,13 +65,13 @@ struct ReplayReport {
         ]
         let files = layer.files.filter { $0.value != .time }.sorted { $0.key < $1.key }
         for (path, change) in files.prefix(Self.filesMax) {
-            lines.append("    \(Self.shown(path.description)): \(Self.words(for: change))")
+            lines.append("    \(Self.shown(path.description)): \(Self.summary(for: change))")
         }
         if files.count > Self.filesMax { lines.append("    and \(files.count - Self.filesMax) more files") }
         return lines
     }
 
-    private static func words(for change: LayerFiles.Change) -> String {
+    private static func summary(for change: LayerFiles.Change) -> String {
         switch change {
         case .missing: "missing now"
         case .added: "was not there"

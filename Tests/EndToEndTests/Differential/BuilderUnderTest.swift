@@ -60,7 +60,7 @@ struct BuilderUnderTest: Sendable {
 
     /// Runs a history under a new name, so that it shares only the base image with earlier ones.
     func run(_ history: History) async throws -> Trace {
-        let name = "h" + BuildRun.randomID().prefix(10)
+        let name = "h" + ClientBuild.randomID().prefix(10)
         let server = try await StepServer(history, name: name)
         defer { try? FileManager.default.removeItem(atPath: workspace.path + server.directory) }
         var trace = Trace()
@@ -130,11 +130,11 @@ struct BuilderUnderTest: Sendable {
     }
 
     /// Returns the error of the build, if it fails, and the node of each `RUN`.
-    private static func submit(_ request: BuildRequest, to address: NodeAddress) async throws -> (String?, [Int: Int]) {
+    private static func submit(_ request: SolveOptions, to address: NodeAddress) async throws -> (String?, [Int: Int]) {
         let nodes = Mutex<[Int: Int]>([:])
         do {
             _ = try await NodeConnection.with(anyOf: [address]) { connection in
-                try await BuildRun(request, on: connection).run { update in
+                try await ClientBuild(request, on: connection).run { update in
                     for name in update.vertices.map(\.name) {
                         guard let instruction = StepServer.instruction(in: name),
                             let suffix = name.range(of: " @n", options: .backwards)
@@ -144,7 +144,7 @@ struct BuilderUnderTest: Sendable {
                 }
             }
             return (nil, nodes.withLock { $0 })
-        } catch let failure as BuildFailure {
+        } catch let failure as SolveError {
             return (StepServer.abbreviatingCommand(in: failure.message), nodes.withLock { $0 })
         }
     }
@@ -159,7 +159,7 @@ struct BuilderUnderTest: Sendable {
 
     private func request(
         for build: History.Build, of history: History, _ server: StepServer, output: String
-    ) throws -> BuildRequest {
+    ) throws -> SolveOptions {
         let context = server.directory + "/context\(build.id)"
         try workspace.write(server.dockerfile(of: build), to: context + "/Dockerfile")
         var places = StepPlaces()
@@ -173,7 +173,7 @@ struct BuilderUnderTest: Sendable {
                 places.add(command: ["/bin/sh", "-c", server.command(instruction, of: build)], node: "n\(node)")
             }
         }
-        var request = BuildRequest()
+        var request = SolveOptions()
         request.directories = ["context": workspace.path + context, "dockerfile": workspace.path + context]
         request.sharedKey = "client\(build.id % 2)"
         request.layouts = ["base": base.directory]
@@ -189,7 +189,7 @@ struct BuilderUnderTest: Sendable {
         return request
     }
 
-    private func addCaches(of build: History.Build, tag: String, to request: inout BuildRequest) {
+    private func addCaches(of build: History.Build, tag: String, to request: inout SolveOptions) {
         func reference(_ build: Int) -> String { "\(registry.host)/cache:\(tag)-\(build)" }
         if let source = build.cacheFrom {
             request.cacheImports = [.init(type: "registry", attributes: ["ref": reference(source)])]

@@ -21,7 +21,7 @@ package struct AttachedBuild: Sendable {
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> [String] {
         let wasRunning = Atomic(false)
-        let end = try await BuildRun.inTurns(at: addresses, tls: tls) { address, _ in
+        let end = try await ClientBuild.withFailover(at: addresses, tls: tls) { address, _ in
             notice("the node at \(address) is gone; the next one shows the build")
         } _: { connection in
             let request = Peerbuild_V1_AttachRequest.with {
@@ -36,7 +36,7 @@ package struct AttachedBuild: Sendable {
                 }
             }
         }
-        guard !end.hasError else { throw BuildFailure(end.error) }
+        guard !end.hasError else { throw SolveError(end.error) }
         return end.images
     }
 

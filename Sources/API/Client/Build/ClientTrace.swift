@@ -6,7 +6,7 @@ package import Telemetry
 /// The client's span of a build: the root of its trace, or a part of the trace that `TRACEPARENT` names.
 package struct ClientTrace: Sendable {
     /// A node has so long to take the span.
-    private static let forwardLimit = Duration.seconds(1)
+    private static let forwardTimeout = Duration.seconds(1)
 
     private let span: Span
     private let queue: SpanQueue
@@ -27,13 +27,13 @@ package struct ClientTrace: Sendable {
     /// Ends the span with the build at this connection.
     func end(_ error: (any Error)?, at connection: NodeConnection) async {
         // The build may go on at another node.
-        if (error as? BuildFailure)?.isConnectionLost == true || error is CancellationError { return }
-        span.end(error: error.map { ($0 as? BuildFailure)?.message ?? "\($0)" })
+        if (error as? SolveError)?.isConnectionLost == true || error is CancellationError { return }
+        span.end(error: error.map { ($0 as? SolveError)?.message ?? "\($0)" })
         guard isForwarded else { return }
         let method = MethodDescriptor(fullyQualifiedService: SpanQueue.grpcService, method: SpanQueue.grpcMethod)
         for request in queue.takeRequests() {
             // A node without a collector refuses it.
-            try? await withTimeLimit(Self.forwardLimit) { try await connection.client.send(request, to: method) }
+            try? await withTimeLimit(Self.forwardTimeout) { try await connection.client.send(request, to: method) }
         }
     }
 }

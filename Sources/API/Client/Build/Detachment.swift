@@ -18,7 +18,7 @@ package final class Detachment: Sendable {
     /// `release` is called once, with the build's reference, when its first home has the client's files.
     package init(release: @escaping @Sendable (_ reference: String) async -> Void) { self.release = Mutex(release) }
 
-    func filesAreRead(by reference: String) async { await release.withLock { $0.take() }?(reference) }
+    func contextUploaded(by reference: String) async { await release.withLock { $0.take() }?(reference) }
 
     /// A definition of its own for each source of a result that is read from the client's disk.
     static func sources(of result: Moby_Buildkit_V1_Frontend_Result) throws -> [Pb_Definition] {

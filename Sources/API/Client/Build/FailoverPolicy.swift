@@ -32,7 +32,7 @@ package struct FailoverPolicy: Sendable {
 
     /// The addresses that may lead to another node than the one that was reached at `address`.
     package func alternatives(to address: NodeAddress) -> [NodeAddress] {
-        let others = BuildRun.turns(after: address, in: candidates)
+        let others = ClientBuild.failoverOrder(after: address, in: candidates)
         return if case .tcp = address { others + [address] } else { others }
     }
 
@@ -46,7 +46,7 @@ package struct FailoverPolicy: Sendable {
         let isLoss = failure == .lost || (failure == .refused && now - start > Self.redialTimeout)
         if isLoss { lossesLeft -= 1 }
         if isLoss || (failure == .refused && deadline == nil) { deadline = now + Self.redialTimeout }
-        candidates = mayRedial(at: now) ? alternatives(to: address) : BuildRun.turns(after: address, in: candidates)
+        candidates = mayRedial(at: now) ? alternatives(to: address) : ClientBuild.failoverOrder(after: address, in: candidates)
         guard lossesLeft >= 0, !candidates.isEmpty else { return nil }
         return isLoss || !mayRedial(at: now) ? .zero : Self.redialDelay
     }

@@ -19,7 +19,7 @@ final class FailoverState: Sendable {
     }
 
     /// Takes the attempts from a message of the status stream.
-    func note(_ response: Moby_Buildkit_V1_StatusResponse) {
+    func record(_ response: Moby_Buildkit_V1_StatusResponse) {
         for status in response.statuses where status.name == Self.attemptStatusName {
             crashes.withLock { crashes in
                 crashes.removeAll { $0 == status.id }

@@ -3,7 +3,7 @@ internal import LLB
 package import Protos
 
 /// Why a call that is no build failed, in the node's words.
-package struct CallFailure: Error, Sendable, CustomStringConvertible {
+package struct CallError: Error, Sendable, CustomStringConvertible {
     package let description: String
 
     package init(_ description: String) { self.description = description }
@@ -50,18 +50,18 @@ extension NodeConnection {
     ///
     /// Without `milliseconds`, the node's own timeout applies.
     package func drainFully(
-        node: String?, milliseconds: UInt32?, tell: @escaping @Sendable (String) -> Void
+        node: String?, milliseconds: UInt32?, onEvent: @escaping @Sendable (String) -> Void
     ) async throws -> Peerbuild_V1_DrainProgress {
         var request = Peerbuild_V1_DrainFullyRequest()
         request.node = node ?? ""
         if let milliseconds { request.timeoutMilliseconds = milliseconds }
         return try await call("drain") { [request] in
             try await cluster.drainFully(request, options: Self.options) { [address] response in
-                for try await news in response.messages {
-                    guard !news.over else { return news }
-                    tell(news.text)
+                for try await response in response.messages {
+                    guard !response.over else { return response }
+                    onEvent(response.text)
                 }
-                throw CallFailure("drain failed at \(address): the node ended the call without a result")
+                throw CallError("drain failed at \(address): the node ended the call without a result")
             }
         }
     }
@@ -85,14 +85,14 @@ extension NodeConnection {
 
     /// Asks nodes by name, or all of the cluster without any, what they keep; `tell` gets what each says as it comes.
     package func diskUsage(
-        at nodes: [String], filter: [String], tell: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void
+        at nodes: [String], filter: [String], onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void
     ) async throws {
         var request = Peerbuild_V1_ClusterUsageRequest()
         request.nodes = nodes
         request.filter = filter
         try await call("du") { [request] in
             try await cluster.diskUsage(request, options: Self.options) { response in
-                for try await news in response.messages { tell(news) }
+                for try await response in response.messages { onEvent(response) }
             }
         }
     }
@@ -100,14 +100,14 @@ extension NodeConnection {
     /// Removes cache at nodes by name, or at all of the cluster without any; `tell` gets what goes, as it goes.
     package func prune(
         _ prune: Moby_Buildkit_V1_PruneRequest, at nodes: [String],
-        tell: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void
+        onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void
     ) async throws {
         var request = Peerbuild_V1_ClusterPruneRequest()
         request.nodes = nodes
         request.prune = prune
         try await call("prune") { [request] in
             try await cluster.prune(request, options: Self.options) { response in
-                for try await news in response.messages { tell(news) }
+                for try await response in response.messages { onEvent(response) }
             }
         }
     }
@@ -118,13 +118,13 @@ extension NodeConnection {
             return try await body()
         } catch let error as RPCError {
             guard error.code != .unimplemented else {
-                throw CallFailure("\(address) does not support `\(name)`; check that it is a PeerBuild node")
+                throw CallError("\(address) does not support `\(name)`; check that it is a PeerBuild node")
             }
             var text = "\(name) failed at \(address): \(error.message)"
             if case .tcp = address, error.code == .unavailable {
                 text += "; " + Self.remedy(for: error.message)
             }
-            throw CallFailure(text)
+            throw CallError(text)
         }
     }
 
@@ -144,7 +144,7 @@ extension NodeConnection {
     // MARK: Builds
 
     /// The build has its result: its summary is worth no longer wait.
-    private static let reportLimit = Duration.seconds(2)
+    private static let reportTimeout = Duration.seconds(2)
 
     /// Tells why steps were not cached; empty texts leave the choice to the node.
     package func why(step: String, build: String, against: String) async throws -> Peerbuild_V1_WhyResponse {
@@ -158,7 +158,7 @@ extension NodeConnection {
     /// Nil when the node gives none in time, as a buildkitd never does.
     func report(of reference: String) async -> BuildSummary.Report? {
         var (request, options) = (Peerbuild_V1_ExplainRequest(), Self.options)
-        (request.ref, options.timeout) = (reference, Self.reportLimit)
+        (request.ref, options.timeout) = (reference, Self.reportTimeout)
         guard let response = try? await cluster.explain(request, options: options) else { return nil }
         var report = BuildSummary.Report(
             coordinator: response.coordinator, slots: Int(response.coordinatorSlots), nodes: Int(response.nodes),
@@ -172,16 +172,16 @@ extension NodeConnection {
     /// Gives `take` the stream of the live page in pieces of whole lines, until it returns false.
     ///
     /// - Throws: `CallFailure`, also when the node ends the stream.
-    package func watch(_ take: @escaping @Sendable ([UInt8]) async -> Bool) async throws {
+    package func watch(_ receive: @escaping @Sendable ([UInt8]) async -> Bool) async throws {
         do {
             try await Peerbuild_V1_Builds.Client(wrapping: client).watch(.init(), options: Self.options) { response in
-                for try await news in response.messages where await !take([UInt8](news.lines)) { return }
+                for try await response in response.messages where await !receive([UInt8](response.lines)) { return }
                 throw RPCError(code: .unavailable, message: "the node has stopped")
             }
         } catch let error as RPCError {
             try Task.checkCancellation()
             let reason = error.code == .unimplemented ? "it is not a PeerBuild node" : error.message
-            throw CallFailure("top failed at \(address): \(reason)")
+            throw CallError("top failed at \(address): \(reason)")
         }
     }
 }

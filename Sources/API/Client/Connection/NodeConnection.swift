@@ -10,7 +10,7 @@ package struct NodeConnection: Sendable {
     /// BuildKit allows messages of this size in both directions.
     package static let messageBytesMax = 16 * 1_024 * 1_024
     /// Seconds that one address has to accept a connection.
-    private static let connectSecondsMax = 5
+    private static let connectTimeoutSeconds = 5
     /// Flow-control window of the connection and of each call.
     private static let windowBytes = 8 << 20
 
@@ -52,7 +52,7 @@ package struct NodeConnection: Sendable {
     package static func with<Result: Sendable>(
         anyOf addresses: [NodeAddress], tls: TLS? = nil, _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
-        let context = try tls.map { tls throws(CallFailure) in try tls.context() }
+        let context = try tls.map { tls throws(CallError) in try tls.context() }
         let (address, socket) = try await connect(anyOf: addresses)
         let transport = Self.transport(over: socket, to: address, tls, context)
         do {
@@ -74,7 +74,7 @@ package struct NodeConnection: Sendable {
 
     private static func connect(anyOf addresses: [NodeAddress]) async throws -> (NodeAddress, Socket) {
         let watch = try SocketWatch()
-        let limit = Duration.seconds(connectSecondsMax)
+        let limit = Duration.seconds(connectTimeoutSeconds)
         var failures: [UnreachableError.Failure] = []
         for address in addresses {
             do {
@@ -97,7 +97,7 @@ package struct NodeConnection: Sendable {
 
     private static func reason(_ error: any Error) -> String {
         guard let error = error as? SocketError else { return "\(error)" }
-        return error.isTimeout ? "no answer within \(connectSecondsMax) s" : error.reason
+        return error.isTimeout ? "no answer within \(connectTimeoutSeconds) s" : error.reason
     }
 
     private static func transport(
@@ -115,7 +115,7 @@ package struct NodeConnection: Sendable {
 
 extension NodeConnection.TLS {
     /// Reads the files.
-    fileprivate func context() throws(CallFailure) -> TLSContext {
+    fileprivate func context() throws(CallError) -> TLSContext {
         do throws(TLSContext.FileError) {
             return try TLSContext.client(.init(authority: authority, certificate: certificate, key: key))
         } catch {
@@ -125,7 +125,7 @@ extension NodeConnection.TLS {
                 case .certificate: "--tlscert"
                 case .key: "--tlskey"
                 }
-            throw CallFailure("\(option) '\(error.path)': \(error.reason)")
+            throw CallError("\(option) '\(error.path)': \(error.reason)")
         }
     }
 }

@@ -39,7 +39,7 @@ package struct BuildSummary: Sendable {
     package init() {}
 
     /// Takes note of the build's progress.
-    package mutating func note(_ update: ProgressUpdate) {
+    package mutating func record(_ update: ProgressUpdate) {
         for vertex in update.vertices { vertices[vertex.digest] = vertex }
         for status in update.statuses where status.id.hasPrefix("transferring ") {
             sent[status.vertex] = max(sent[status.vertex] ?? 0, status.current)
@@ -59,21 +59,21 @@ package struct BuildSummary: Sendable {
             return Run(vertex: vertex, seconds: max(0, report?.steps[vertex.digest]?.seconds ?? shown))
         }
         var lines = ScreenText.wrapped(Self.headline(steps, seconds: seconds, report), to: columns)
-        let room = columns - Self.labelColumns
+        let available = columns - Self.labelColumns
         func add(_ label: String, _ texts: [String]) {
             for (index, text) in texts.enumerated() {
                 let start = index == 0 ? "  " + label : ""
                 lines.append(start + String(repeating: " ", count: Self.labelColumns - start.count) + text)
             }
         }
-        add("critical path", Self.describe(Self.criticalPath(runs), columns: room))
+        add("critical path", Self.describe(Self.criticalPath(runs), columns: available))
         let moved = [
             (sent.values.reduce(0, &+), "from this client"), (report?.peerBytes ?? 0, "between nodes"),
             (report?.registryBytes ?? 0, "from registries"),
         ].filter { $0.0 > 0 }.map { "\(ProgressText.bytes($0.0)) \($0.1)" }
-        add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: room))
+        add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: available))
         if let report, report.nodes > 1, report.slots > 0, !runs.isEmpty {
-            add("on one node", ScreenText.wrapped(Self.alone(runs, seconds: seconds, report), to: room))
+            add("on one node", ScreenText.wrapped(Self.singleNodeEstimate(runs, seconds: seconds, report), to: available))
         }
         return "\n" + lines.joined(separator: "\n")
     }
@@ -122,7 +122,7 @@ package struct BuildSummary: Sendable {
     }
 
     /// The same steps, each as long as it was, in the slots of the home node; the rest of the build stays as it was.
-    private static func alone(_ runs: [Run], seconds: Double, _ report: Report) -> String {
+    private static func singleNodeEstimate(_ runs: [Run], seconds: Double, _ report: Report) -> String {
         guard runs.contains(where: { report.steps[$0.vertex.digest]?.node != report.coordinator }) else {
             return "the same: all ran at \(report.coordinator)"
         }

@@ -119,8 +119,8 @@ package struct PlainProgress: ProgressPrinter {
 
     private mutating func show(_ warning: ProgressUpdate.Warning, _ out: inout String) {
         guard let step = steps[warning.vertex] else { return }
-        let place = warning.place.isEmpty ? "" : " (\(warning.place))"
-        out += "#\(step.number) WARN: \(warning.short)\(place)\n"
+        let location = warning.location.isEmpty ? "" : " (\(warning.location))"
+        out += "#\(step.number) WARN: \(warning.short)\(location)\n"
     }
 
     private mutating func close(_ vertex: ProgressUpdate.Vertex, _ out: inout String) {

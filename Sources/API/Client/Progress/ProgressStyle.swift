@@ -14,7 +14,7 @@ package struct ProgressStyle: Sendable, Hashable {
     /// Lines of output under a running step.
     private(set) var logLines = 6
     /// Parts of the variables that mean nothing, each with the remedy; they have no effect.
-    package private(set) var faults: [String] = []
+    package private(set) var warnings: [String] = []
 
     /// No colours.
     package init() {}
@@ -25,7 +25,7 @@ package struct ProgressStyle: Sendable, Hashable {
             if let count = Int(text), count > 0 {
                 logLines = min(count, Self.logLinesMax)
             } else {
-                faults.append("BUILDKIT_TTY_LOG_LINES=\(text) is ignored; give a number of lines, 1 or more")
+                warnings.append("BUILDKIT_TTY_LOG_LINES=\(text) is ignored; give a number of lines, 1 or more")
             }
         }
         guard environment["NO_COLOR", default: ""].isEmpty else { return }
@@ -34,7 +34,7 @@ package struct ProgressStyle: Sendable, Hashable {
             let sides = part.lowercased().split(separator: "=")
             guard sides.count == 2, let mark = Mark(rawValue: String(sides[0])), let colour = Self.colour(sides[1])
             else {
-                faults.append(
+                warnings.append(
                     "\"\(part)\" in BUILDKIT_COLORS is ignored; write run, cancel, error or warning, then = and a "
                         + "colour such as green, light-red or 255,128,0")
                 continue

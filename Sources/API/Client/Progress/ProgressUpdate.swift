@@ -86,7 +86,7 @@ package struct ProgressUpdate: Sendable, Hashable {
         package var detail: [String] = []
         package var url = ""
         /// Such as `Dockerfile:3`; empty when the place is unknown.
-        package var place = ""
+        package var location = ""
 
         package init(vertex: String, short: String) {
             self.vertex = vertex
@@ -124,7 +124,7 @@ package struct ProgressUpdate: Sendable, Hashable {
             warning.detail = source.detail.map { String(decoding: $0, as: UTF8.self) }
             warning.url = source.url
             if source.hasInfo, let line = source.ranges.first?.start.line {
-                warning.place = "\(source.info.filename):\(line)"
+                warning.location = "\(source.info.filename):\(line)"
             }
             return warning
         }

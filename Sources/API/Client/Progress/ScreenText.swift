@@ -26,10 +26,10 @@ package enum ScreenText {
 
     /// The longest beginning that takes at most so many columns.
     static func prefix(_ text: Substring, columns: Int) -> Substring {
-        var room = columns
+        var available = columns
         return text.prefix {
-            room -= width(of: $0)
-            return room >= 0
+            available -= width(of: $0)
+            return available >= 0
         }
     }
 

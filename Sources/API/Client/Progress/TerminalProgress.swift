@@ -22,7 +22,7 @@ package struct TerminalProgress: ProgressPrinter {
     private var began: Int64?
     /// Lines on the screen that the next drawing replaces.
     private var drawnLines = 0
-    private var hasNews = false
+    private var needsRedraw = false
 
     /// `columns` and `lines` give the size of the screen, which may change.
     package init(
@@ -35,7 +35,7 @@ package struct TerminalProgress: ProgressPrinter {
     }
 
     package mutating func text(for update: ProgressUpdate) -> String {
-        hasNews = true
+        needsRedraw = true
         for vertex in update.vertices {
             known.insert(vertex.digest)
             guard let started = vertex.started else { continue }
@@ -47,13 +47,13 @@ package struct TerminalProgress: ProgressPrinter {
                 rows.append(Row(vertex: vertex))
             }
         }
-        for status in update.statuses { take(status) }
-        for log in update.logs { take(log) }
+        for status in update.statuses { apply(status) }
+        for log in update.logs { apply(log) }
         for index in update.warnings.compactMap({ indexes[$0.vertex] }) { rows[index].hasWarning = true }
         return ""
     }
 
-    private mutating func take(_ status: ProgressUpdate.Status) {
+    private mutating func apply(_ status: ProgressUpdate.Status) {
         guard let index = indexes[status.vertex] else { return }
         if let place = rows[index].statuses.firstIndex(where: { $0.id == status.id }) {
             rows[index].statuses[place] = status
@@ -62,7 +62,7 @@ package struct TerminalProgress: ProgressPrinter {
         }
     }
 
-    private mutating func take(_ log: ProgressUpdate.Log) {
+    private mutating func apply(_ log: ProgressUpdate.Log) {
         guard let index = indexes[log.vertex] else { return }
         rows[index].partial += log.bytes
         while let newline = rows[index].partial.firstIndex(of: UInt8(ascii: "\n")) {
@@ -76,8 +76,8 @@ package struct TerminalProgress: ProgressPrinter {
     }
 
     package mutating func tick(at now: Int64) -> String {
-        guard hasNews || rows.contains(where: { $0.vertex.completed == nil }) else { return "" }
-        hasNews = false
+        guard needsRedraw || rows.contains(where: { $0.vertex.completed == nil }) else { return "" }
+        needsRedraw = false
         return redraw(at: now, isLast: false)
     }
 
@@ -107,18 +107,18 @@ package struct TerminalProgress: ProgressPrinter {
     ///
     /// Running steps come first, then their output in equal shares, then the newest steps that are done.
     private func fitting() -> [(Row, Int)] {
-        var room = max(1, (screenLines?() ?? Self.defaultLines) - 2)
-        let running = rows.indices.filter { rows[$0].vertex.completed == nil }.prefix(room)
-        room -= running.count
+        var available = max(1, (screenLines?() ?? Self.defaultLines) - 2)
+        let running = rows.indices.filter { rows[$0].vertex.completed == nil }.prefix(available)
+        available -= running.count
         var shown: [(index: Int, details: Int)] = []
         for (number, index) in running.enumerated() {
             let wanted =
                 rows[index].statuses.count { $0.completed == nil } + min(rows[index].lines.count, style.logLines)
-            let details = min(wanted, room / (running.count - number))
+            let details = min(wanted, available / (running.count - number))
             shown.append((index, details))
-            room -= details
+            available -= details
         }
-        shown += rows.indices.filter { rows[$0].vertex.completed != nil }.suffix(room).map { ($0, 0) }
+        shown += rows.indices.filter { rows[$0].vertex.completed != nil }.suffix(available).map { ($0, 0) }
         return shown.sorted { $0.index < $1.index }.map { (rows[$0.index], $0.details) }
     }
 

@@ -9,7 +9,7 @@ struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     let agents: [String: String]
 
     /// How long an agent may take to accept a connection.
-    private static let connectPatience = Duration.seconds(5)
+    private static let connectTimeout = Duration.seconds(5)
 
     private func socket(_ id: String) throws -> String {
         let name = id.isEmpty ? "default" : id
@@ -31,7 +31,7 @@ struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     ) async throws -> StreamingServerResponse<Moby_Sshforward_V1_BytesMessage> {
         let path = try socket(request.metadata.values("buildkit.ssh.id").first ?? "")
         return StreamingServerResponse { writer in
-            let agent = try await Socket.connect(path: path, within: Self.connectPatience, on: try SocketWatch())
+            let agent = try await Socket.connect(path: path, within: Self.connectTimeout, on: try SocketWatch())
             defer { agent.close() }
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {

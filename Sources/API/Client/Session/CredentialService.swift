@@ -12,9 +12,9 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     ) async throws -> Moby_Filesync_V1_CredentialsResponse {
         var response = Moby_Filesync_V1_CredentialsResponse()
         do throws(DockerConfigError) {
-            guard let login = try await config.login(forHost: request.host) else { return response }
-            response.username = login.username
-            response.secret = login.secret
+            guard let credentials = try await config.credentials(forHost: request.host) else { return response }
+            response.username = credentials.username
+            response.secret = credentials.secret
         } catch {
             throw RPCError(code: .unknown, message: error.description)
         }
@@ -24,7 +24,7 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     func fetchToken(
         request: Moby_Filesync_V1_FetchTokenRequest, context: ServerContext
     ) async throws -> Moby_Filesync_V1_FetchTokenResponse {
-        guard let token = config.registryToken(forHost: request.host) else { throw Self.notOffered }
+        guard let token = config.registryToken(forHost: request.host) else { throw Self.unimplemented }
         var response = Moby_Filesync_V1_FetchTokenResponse()
         response.token = token
         return response
@@ -32,13 +32,13 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
 
     func getTokenAuthority(
         request: Moby_Filesync_V1_GetTokenAuthorityRequest, context: ServerContext
-    ) async throws -> Moby_Filesync_V1_GetTokenAuthorityResponse { throw Self.notOffered }
+    ) async throws -> Moby_Filesync_V1_GetTokenAuthorityResponse { throw Self.unimplemented }
 
     func verifyTokenAuthority(
         request: Moby_Filesync_V1_VerifyTokenAuthorityRequest, context: ServerContext
-    ) async throws -> Moby_Filesync_V1_VerifyTokenAuthorityResponse { throw Self.notOffered }
+    ) async throws -> Moby_Filesync_V1_VerifyTokenAuthorityResponse { throw Self.unimplemented }
 
-    private static var notOffered: RPCError {
+    private static var unimplemented: RPCError {
         RPCError(code: .unimplemented, message: "this client hands out credentials, not tokens")
     }
 }

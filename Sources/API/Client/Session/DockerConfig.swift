@@ -2,7 +2,7 @@ internal import Foundation
 
 /// Registry logins as the Docker CLI keeps them: `config.json` with `auths`, `credHelpers` and `credsStore`.
 package struct DockerConfig: Sendable, Hashable {
-    package struct Login: Sendable, Hashable {
+    package struct Credentials: Sendable, Hashable {
         /// Empty when `secret` is an identity token.
         package var username: String
         package var secret: String
@@ -27,7 +27,7 @@ package struct DockerConfig: Sendable, Hashable {
         var registrytoken: String?
     }
 
-    private struct HelperAnswer: Decodable {
+    private struct HelperResponse: Decodable {
         var Username: String
         var Secret: String
     }
@@ -37,7 +37,7 @@ package struct DockerConfig: Sendable, Hashable {
     private static let hubHosts: Set<String> = ["docker.io", "index.docker.io", "registry-1.docker.io"]
     private static let hubKey = "https://index.docker.io/v1/"
 
-    private var logins: [String: Login] = [:]
+    private var auths: [String: Credentials] = [:]
     private var registryTokens: [String: String] = [:]
     private var helpers: [String: String] = [:]
     private var store: String?
@@ -63,13 +63,13 @@ package struct DockerConfig: Sendable, Hashable {
         store = file.credsStore.flatMap { $0.isEmpty ? nil : $0 }
         helpers = file.credHelpers ?? [:]
         for (key, entry) in file.auths ?? [:] {
-            if let login = try Self.login(entry, key: key, path: path) { logins[Self.host(of: key)] = login }
+            if let credentials = try Self.credentials(entry, key: key, path: path) { auths[Self.host(of: key)] = credentials }
             if let token = entry.registrytoken, !token.isEmpty { registryTokens[Self.host(of: key)] = token }
         }
     }
 
-    private static func login(_ entry: Entry, key: String, path: String) throws(DockerConfigError) -> Login? {
-        if let token = entry.identitytoken, !token.isEmpty { return Login(username: "", secret: token) }
+    private static func credentials(_ entry: Entry, key: String, path: String) throws(DockerConfigError) -> Credentials? {
+        if let token = entry.identitytoken, !token.isEmpty { return Credentials(username: "", secret: token) }
         if let auth = entry.auth, !auth.isEmpty {
             guard let data = Data(base64Encoded: auth) else {
                 throw .malformed(path: path, reason: "auths[\"\(key)\"].auth is not base64")
@@ -78,10 +78,10 @@ package struct DockerConfig: Sendable, Hashable {
             guard let colon = text.firstIndex(of: ":") else {
                 throw .malformed(path: path, reason: "auths[\"\(key)\"].auth is not the base64 of USER:PASSWORD")
             }
-            return Login(username: String(text[..<colon]), secret: String(text[text.index(after: colon)...]))
+            return Credentials(username: String(text[..<colon]), secret: String(text[text.index(after: colon)...]))
         }
         guard let username = entry.username, let password = entry.password else { return nil }
-        return Login(username: username, secret: password)
+        return Credentials(username: username, secret: password)
     }
 
     /// Host names as keys carry a scheme and path at times.
@@ -95,19 +95,19 @@ package struct DockerConfig: Sendable, Hashable {
     /// The login for a registry host; nil for anonymous access.
     ///
     /// May run a credential helper.
-    package func login(forHost host: String) async throws(DockerConfigError) -> Login? {
+    package func credentials(forHost host: String) async throws(DockerConfigError) -> Credentials? {
         let name = Self.host(of: host)
         let server = name == "docker.io" ? Self.hubKey : name
         let helper = helpers.first { Self.host(of: $0.key) == name }?.value ?? store
-        if let helper, let login = try await Self.ask(helper, server) { return login }
-        return logins[name]
+        if let helper, let credentials = try await Self.runHelper(helper, server) { return credentials }
+        return auths[name]
     }
 
     /// The bearer token that is configured for a registry host (`registrytoken`), if any.
     package func registryToken(forHost host: String) -> String? { registryTokens[Self.host(of: host)] }
 
     /// Runs `docker-credential-NAME get`; nil when it knows no login for the server.
-    private static func ask(_ helper: String, _ server: String) async throws(DockerConfigError) -> Login? {
+    private static func runHelper(_ helper: String, _ server: String) async throws(DockerConfigError) -> Credentials? {
         guard helper.utf8.allSatisfy({ $0 != UInt8(ascii: "/") && $0 != 0 }) else {
             throw .helperFailed(helper, reason: "its name is not that of a program in PATH")
         }
@@ -123,10 +123,10 @@ package struct DockerConfig: Sendable, Hashable {
             if text.contains("credentials not found") { return nil }
             throw .helperFailed(program, reason: text.trimmingCharacters(in: .whitespacesAndNewlines))
         }
-        guard let answer = try? JSONDecoder().decode(HelperAnswer.self, from: Data(output.bytes)) else {
+        guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: Data(output.bytes)) else {
             throw .helperFailed(program, reason: "its answer is not JSON with Username and Secret")
         }
-        return Login(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)
+        return Credentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)
     }
 }
 

@@ -11,7 +11,7 @@ protocol ExportOutput {
 }
 
 /// A file that appears under its name only when it is whole.
-final class ReplacedFile: ExportOutput {
+final class AtomicFileOutput: ExportOutput {
     private let path: String
     private let temporaryPath: String
     private let file: FileHandle
@@ -26,7 +26,7 @@ final class ReplacedFile: ExportOutput {
         temporaryPath = isSpecial ? path : path + ".peerbuild-\(getpid())"
         let descriptor = open(temporaryPath, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o666)
         guard descriptor >= 0 else {
-            throw ExportError.cannotWrite(temporaryPath, reason: String(cString: strerror(errno)))
+            throw OutputError.cannotWrite(temporaryPath, reason: String(cString: strerror(errno)))
         }
         file = FileHandle(fileDescriptor: descriptor, closeOnDealloc: true)
     }
@@ -40,7 +40,7 @@ final class ReplacedFile: ExportOutput {
     func finish() throws {
         try file.close()
         if temporaryPath != path, rename(temporaryPath, path) != 0 {
-            throw ExportError.cannotWrite(path, reason: String(cString: strerror(errno)))
+            throw OutputError.cannotWrite(path, reason: String(cString: strerror(errno)))
         }
         isFinished = true
     }
@@ -78,22 +78,22 @@ final class DockerLoad: ExportOutput {
     }
 
     func write(_ data: Data) throws {
-        do { try input.fileHandleForWriting.write(contentsOf: data) } catch { throw ExportError.dockerLoad }
+        do { try input.fileHandleForWriting.write(contentsOf: data) } catch { throw OutputError.dockerLoad }
     }
 
     func finish() throws {
         try input.fileHandleForWriting.close()
         process.waitUntilExit()
-        guard process.terminationStatus == 0 else { throw ExportError.dockerLoad }
+        guard process.terminationStatus == 0 else { throw OutputError.dockerLoad }
     }
 }
 
-enum ExportError: Error, Hashable, CustomStringConvertible {
+enum OutputError: Error, Hashable, CustomStringConvertible {
     case cannotWrite(String, reason: String)
     case dockerLoad
 
     /// Makes a directory with its parents, or says why there is none.
-    static func makeDirectory(_ path: String) throws(ExportError) {
+    static func makeDirectory(_ path: String) throws(OutputError) {
         var partial = path.hasPrefix("/") ? "" : "."
         for component in path.split(separator: "/") {
             partial += "/" + component

@@ -11,7 +11,7 @@ internal import SwiftProtobuf
 /// One method carries two message types: bytes of a file, or packets of a tree. Which one follows from the exporter, so
 /// it is registered with raw messages.
 struct ExportService: RegistrableRPCService {
-    let exporters: [BuildRequest.Exporter]
+    let exporters: [SolveOptions.Exporter]
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         router.registerHandler(
@@ -39,14 +39,14 @@ struct ExportService: RegistrableRPCService {
     }
 
     private func receive(
-        _ messages: RPCAsyncSequence<[UInt8], any Error>, for exporter: BuildRequest.Exporter,
+        _ messages: RPCAsyncSequence<[UInt8], any Error>, for exporter: SolveOptions.Exporter,
         _ writer: RPCWriter<[UInt8]>
     ) async throws {
         switch exporter.target {
         case .none, .layout:
             throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination here")
         case .directory(let path):
-            try ExportError.makeDirectory(path)
+            try OutputError.makeDirectory(path)
             // Never by time and size: with SOURCE_DATE_EPOCH all files have one time.
             let receiver = DirectoryReceiver(
                 root: path, comparison: .none, merging: exporter.attributes["mode"] != "delete",
@@ -54,8 +54,8 @@ struct ExportService: RegistrableRPCService {
             let packets = messages.map { try Fsutil_Types_Packet(serializedBytes: $0) }
             _ = try await receiver.run(packets: packets) { try await writer.write($0.serializedBytes()) }
         case .file(let path):
-            if let slash = path.lastIndex(of: "/") { try ExportError.makeDirectory(String(path[..<slash])) }
-            try await write(messages, to: ReplacedFile(path))
+            if let slash = path.lastIndex(of: "/") { try OutputError.makeDirectory(String(path[..<slash])) }
+            try await write(messages, to: AtomicFileOutput(path))
         case .standardOutput: try await write(messages, to: StandardOutput())
         case .dockerEngine: try await write(messages, to: DockerLoad(context: exporter.attributes["context"]))
         }

@@ -4,9 +4,9 @@ internal import GRPCCore
 
 /// Hands the build's secrets to the node that needs them (`Secrets.GetSecret`).
 struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
-    private static let bytesMax = BuildRequest.SecretSource.bytesMax
+    private static let bytesMax = SolveOptions.SecretSource.bytesMax
 
-    let secrets: [String: BuildRequest.SecretSource]
+    let secrets: [String: SolveOptions.SecretSource]
 
     func getSecret(
         request: Moby_Buildkit_Secrets_V1_GetSecretRequest, context: ServerContext
@@ -24,7 +24,7 @@ struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
         return response
     }
 
-    private static func read(_ source: BuildRequest.SecretSource) -> Data? {
+    private static func read(_ source: SolveOptions.SecretSource) -> Data? {
         switch source {
         case .file(let path): FileManager.default.contents(atPath: path)
         case .content(let bytes): Data(bytes)

@@ -4,7 +4,7 @@ internal import GRPCCore
 
 /// Hands a context that came on standard input to the node (`Upload.Pull`).
 struct UploadService: Moby_Upload_V1_Upload.ServiceProtocol {
-    private static let pieceBytes = 1 << 20
+    private static let chunkBytes = 1 << 20
 
     /// Bodies by path, such as `/ID`.
     let uploads: [String: [UInt8]]
@@ -17,9 +17,9 @@ struct UploadService: Moby_Upload_V1_Upload.ServiceProtocol {
             throw RPCError(code: .notFound, message: "no upload at \(path)")
         }
         return StreamingServerResponse { writer in
-            for start in stride(from: 0, to: body.count, by: Self.pieceBytes) {
+            for start in stride(from: 0, to: body.count, by: Self.chunkBytes) {
                 var message = Moby_Upload_V1_BytesMessage()
-                message.data = Data(body[start..<min(body.count, start + Self.pieceBytes)])
+                message.data = Data(body[start..<min(body.count, start + Self.chunkBytes)])
                 try await writer.write(message)
             }
             return [:]

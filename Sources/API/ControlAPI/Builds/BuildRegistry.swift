@@ -15,7 +15,7 @@ final class BuildRegistry: Sendable {
     /// How long `Status` waits before it takes its build for an old one, which has a record.
     static let solveDelay = Duration.milliseconds(500)
     /// How long a finished build can still be asked for its status.
-    static let afterlife = Duration.seconds(10)
+    static let finishedBuildTTL = Duration.seconds(10)
     /// Cancelled builds that are remembered: their clients may be on the way here from a home that has died.
     private static let cancelledMax = 256
 

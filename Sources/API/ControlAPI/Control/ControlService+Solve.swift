@@ -108,7 +108,7 @@ extension ControlService {
 
     private func finish(_ build: ActiveBuild, with error: any Error) {
         build.end(error)
-        builds.remove(build, after: BuildRegistry.afterlife)
+        builds.remove(build, after: BuildRegistry.finishedBuildTTL)
     }
 
     /// Stops a build whose client is gone.

@@ -22,7 +22,7 @@ struct BuildRecords: RecordedBuilds {
         return await history.entries(of: ended.suffix(Self.newestMax).map(\.reference)).flatMap(Self.line)
     }
 
-    func story(of reference: String) async -> [UInt8]? {
+    func timeline(of reference: String) async -> [UInt8]? {
         guard let (entry, record) = await record(of: reference), entry.completed != nil else { return nil }
         // A home of an earlier version has left no steps.
         let digest = record.exporterResponse[Self.storyKey].flatMap { Digest($0) }
@@ -74,7 +74,7 @@ struct BuildRecords: RecordedBuilds {
 
     private static func line(_ entry: HistoryEntry) -> [UInt8] {
         guard !entry.isDeleted, let record = HistoryRecord.message(entry) else { return [] }
-        var summary = BuildStory.Summary(
+        var summary = BuildTimeline.Summary(
             reference: entry.reference, attributes: record.frontendAttrs,
             imageNames: record.exporters.compactMap { $0.attrs["name"] }, started: entry.created)
         (summary.ended, summary.error) = (entry.completed, record.hasError ? record.error.message : nil)

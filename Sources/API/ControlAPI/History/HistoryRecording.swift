@@ -94,7 +94,7 @@ final class HistoryRecording: Sendable {
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
         let status = error.map { RecordedError.status(of: $0) }
         await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
-        await part("its steps", &draft) { try self.addStory(to: &$0) }
+        await part("its steps", &draft) { try self.addTimeline(to: &$0) }
         if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
         await part("the inputs of its steps", &draft) { try self.addInputs(to: &$0) }
         await part("its image", &draft) { try await self.addImages(to: &$0) }
@@ -188,7 +188,7 @@ final class HistoryRecording: Sendable {
         draft.record.trace = draft.add(try write(spans), BuildTrace.mediaType)
     }
 
-    private func addStory(to draft: inout Draft) throws {
+    private func addTimeline(to draft: inout Draft) throws {
         guard let blob = try build.storyText.map(write) else { return }
         draft.add(blob)
         draft.record.exporterResponse[BuildRecords.storyKey] = blob.digest.description

@@ -13,7 +13,7 @@ package protocol RecordedBuilds: Sendable {
     /// A line for each of the newest builds that have ended.
     func newest() async -> [UInt8]
     /// The lines of a build that has ended and of its steps; nil when no live node has its record.
-    func story(of reference: String) async -> [UInt8]?
+    func timeline(of reference: String) async -> [UInt8]?
     /// The reasons for which the step of a digest was not cached, as a JSON object; it has an `error` when nobody knows.
     func why(of reference: String, step: String) async -> [UInt8]
     /// Writes the output of the step whose digest begins with the hex digits `step`, until its build has ended.

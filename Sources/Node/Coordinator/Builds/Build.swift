@@ -444,7 +444,7 @@ final class Build: BuildHandle {
         guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
         await containers.end()
         failures.end()
-        await closeStory(failure: failure)
+        await closeTimeline(failure: failure)
         if !request.isInternal {
             let recording = await InputRecording(of: self)
             inputs.withLock { $0 = recording }

@@ -41,7 +41,7 @@ package final class BuildController: BuildBackend {
     private let name: String
     private let state = Mutex(State())
     /// The live page; pending where there is none.
-    package let audience = Promise<any BuildAudience>()
+    package let audience = Promise<any BuildObserver>()
 
     /// `name` is what this node is called; `worker` describes the node to clients, and `devices` are those that its steps
     /// may have now.
@@ -124,13 +124,13 @@ package final class BuildController: BuildBackend {
     private static func timeoutJob(of build: Build) -> String { "timeout of build " + build.request.reference }
 
     /// The builds that run, as the live page shows them.
-    package var stories: [BuildStory] { state.withLock { Array($0.running.values) }.compactMap(\.story) }
+    package var timelines: [BuildTimeline] { state.withLock { Array($0.running.values) }.compactMap(\.timeline) }
 
     private func ended(_ build: Build) {
         coordinator.jobs.cancel(Self.timeoutJob(of: build))
-        if let story = build.story {
-            let saved = build.progress.changeStory { $0.imageBytes } &- story.registryBytes
-            try? audience.outcome?.get().ended(story, registryBytesSaved: max(0, saved))
+        if let timeline = build.timeline {
+            let saved = build.progress.updateTimeline { $0.imageBytes } &- timeline.registryBytes
+            try? audience.outcome?.get().ended(timeline, registryBytesSaved: max(0, saved))
         }
         state.withLock { $0.running[build.request.reference] = nil }
         guard !build.request.isInternal else { return }

@@ -178,28 +178,28 @@ final class BuildProgress: Sendable {
     }
 
     @discardableResult
-    func changeStory<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
+    func updateTimeline<Value: Sendable>(_ body: (inout StoryNotes) -> Value) -> Value {
         state.withLock { body(&$0.notes) }
     }
 
     /// The build for the live page; `summary` has what the request says.
-    func story(_ summary: BuildStory.Summary) -> BuildStory {
-        var story = BuildStory(summary, steps: [])
+    func timeline(_ summary: BuildTimeline.Summary) -> BuildTimeline {
+        var timeline = BuildTimeline(summary, steps: [])
         state.withLock { state in
-            (story.summary.ended, story.summary.error) = (state.notes.ended, state.notes.failure)
+            (timeline.summary.ended, timeline.summary.error) = (state.notes.ended, state.notes.failure)
             for digest in state.order {
                 guard let vertex = state.vertices[digest], !vertex.name.hasPrefix(Self.linkPrefix) else { continue }
-                story.summary.total += 1
-                if vertex.completed != nil { story.summary.completed += 1 }
-                if vertex.isCached { story.summary.cached += 1 }
-                guard story.steps.count < BuildStory.stepsMax else { continue }
-                story.steps.append(
-                    StepStory(
+                timeline.summary.total += 1
+                if vertex.completed != nil { timeline.summary.completed += 1 }
+                if vertex.isCached { timeline.summary.cached += 1 }
+                guard timeline.steps.count < BuildTimeline.stepsMax else { continue }
+                timeline.steps.append(
+                    StepTimeline(
                         vertex, kind: state.notes.kinds[digest] ?? .other, report: state.reports[digest],
-                        trail: state.notes.trails[digest] ?? StepTrail()))
+                        activity: state.notes.activities[digest] ?? StepActivity()))
             }
         }
-        return story
+        return timeline
     }
 
     func view(reference: String, coordinator: String) -> BuildView {

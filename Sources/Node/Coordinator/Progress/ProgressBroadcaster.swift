@@ -25,7 +25,7 @@ final class ProgressBroadcaster: Sendable {
         var end: (isCached: Bool, error: String)?
         var report: BuildReport.Vertex
         var hasReport = false
-        var trail = StepTrail()
+        var activity = StepActivity()
     }
 
     let digest: Digest
@@ -42,7 +42,7 @@ final class ProgressBroadcaster: Sendable {
         state.withLock { state in
             guard !state.builds.contains(where: { $0 === build }) else { return }
             state.builds.append(build)
-            build.changeStory { [trail = state.trail] in $0.trails[digest] = trail }
+            build.updateTimeline { [activity = state.activity] in $0.activities[digest] = activity }
             build.place(digest, on: state.node)
             if let started = state.started { build.begin(digest, at: started) }
             for status in state.statuses { build.log.append(.status(status)) }
@@ -61,7 +61,7 @@ final class ProgressBroadcaster: Sendable {
     func relay(to other: ProgressBroadcaster) {
         state.withLock { state in
             state.relays.append(other)
-            other.changeTrail { [trail = state.trail] in $0 = trail }
+            other.updateActivity { [activity = state.activity] in $0 = activity }
             other.place(on: state.node)
             if state.started != nil { other.begin() }
             for status in state.statuses {
@@ -124,7 +124,7 @@ final class ProgressBroadcaster: Sendable {
         let id = update.id
         // Waits count nothing.
         if update.action.isEmpty, update.current == 0, update.total == 0 {
-            changeTrail { $0.wait = update.isDone ? ($0.wait == id ? nil : $0.wait) : id }
+            updateActivity { $0.wait = update.isDone ? ($0.wait == id ? nil : $0.wait) : id }
         }
         let now = UnixTime.now()
         state.withLock { state in
@@ -137,12 +137,12 @@ final class ProgressBroadcaster: Sendable {
         }
     }
 
-    func changeTrail(_ body: (inout StepTrail) -> Void) {
+    func updateActivity(_ body: (inout StepActivity) -> Void) {
         state.withLock { state in
-            body(&state.trail)
-            let trail = state.trail
-            for build in state.builds { build.changeStory { $0.trails[digest] = trail } }
-            for relay in state.relays { relay.changeTrail { $0 = trail } }
+            body(&state.activity)
+            let activity = state.activity
+            for build in state.builds { build.updateTimeline { $0.activities[digest] = activity } }
+            for relay in state.relays { relay.updateActivity { $0 = activity } }
         }
     }
 

@@ -89,10 +89,10 @@ struct Dispatcher: Sendable {
     let gate = AdmissionControl()
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
-        var trail = StepTrail()
-        (trail.build, trail.key, trail.queued) = (work.build.id.rawValue, work.assignment.key.digest, UnixTime.now())
-        trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
-        work.feed.changeTrail { $0 = trail }
+        var activity = StepActivity()
+        (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, UnixTime.now())
+        activity.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        work.feed.updateActivity { $0 = activity }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -298,7 +298,7 @@ struct Dispatcher: Sendable {
         let feed = work.feed
         return StepRequest.Observer(
             started: {
-                feed.changeTrail { $0.ran = UnixTime.now() }
+                feed.updateActivity { $0.ran = UnixTime.now() }
                 feed.begin()
             }, log: { feed.log($0, $1) },
             progress: { [crashes = work.crashes, key = work.assignment.key] status in

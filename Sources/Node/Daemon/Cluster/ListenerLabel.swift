@@ -38,19 +38,19 @@ struct ListenerLabel: Equatable {
     ///
     /// - Returns: addresses for which gossip has no room.
     func write(to metadata: inout MemberMetadata) -> [String] {
-        var told = ports
-        var untold: [String] = []
+        var announced = ports
+        var omitted: [String] = []
         for place in places {
             // Without the mark, nobody could tell whether an address that he has himself leads here.
-            if untold.first?.hasPrefix(Self.markPrefix) == true {
-                untold.append(place)
+            if omitted.first?.hasPrefix(Self.markPrefix) == true {
+                omitted.append(place)
                 continue
             }
-            metadata.labels[Self.key] = (told + [place]).joined(separator: ",")
-            if metadata.isAcceptable { told.append(place) } else { untold.append(place) }
+            metadata.labels[Self.key] = (announced + [place]).joined(separator: ",")
+            if metadata.isAcceptable { announced.append(place) } else { omitted.append(place) }
         }
-        metadata.labels[Self.key] = told.isEmpty ? nil : told.joined(separator: ",")
-        return untold.filter { !$0.hasPrefix(Self.markPrefix) }
+        metadata.labels[Self.key] = announced.isEmpty ? nil : announced.joined(separator: ",")
+        return omitted.filter { !$0.hasPrefix(Self.markPrefix) }
     }
 
     /// Where a member listens, as far as it says so; `mark` is that of this machine.
@@ -76,33 +76,33 @@ struct ListenerLabel: Equatable {
 }
 
 /// When the others are told that this machine has got addresses, or lost some.
-struct AddressNews {
+struct AddressAnnouncer {
     /// Networks of containers may come and go all the time, and each change goes to all members.
-    static let pause = Duration.seconds(60)
+    static let intervalMin = Duration.seconds(60)
     /// How long an address is gone before that is told: steps are kept from it meanwhile, whoever has it now.
     static let patience = Duration.seconds(600)
 
-    private var told: Set<String>
-    private var toldAt: ContinuousClock.Instant?
+    private var announced: Set<String>
+    private var announcedAt: ContinuousClock.Instant?
     private var lostAt: ContinuousClock.Instant?
 
-    init(_ addresses: [String]) { told = Set(addresses) }
+    init(_ addresses: [String]) { announced = Set(addresses) }
 
     /// Whether it is time to tell of these; then they count as told.
     mutating func isDue(_ addresses: [String], at now: ContinuousClock.Instant) -> Bool {
-        if told == Set(addresses) {
+        if announced == Set(addresses) {
             lostAt = nil
             return false
         }
-        if told.isSuperset(of: addresses) {
+        if announced.isSuperset(of: addresses) {
             let since = lostAt ?? now
             lostAt = since
             guard now - since >= Self.patience else { return false }
         } else {
-            guard toldAt.map({ now - $0 >= Self.pause }) ?? true else { return false }
+            guard announcedAt.map({ now - $0 >= Self.intervalMin }) ?? true else { return false }
         }
-        told = Set(addresses)
-        (toldAt, lostAt) = (now, nil)
+        announced = Set(addresses)
+        (announcedAt, lostAt) = (now, nil)
         return true
     }
 }

@@ -38,18 +38,18 @@ extension Node {
     func refreshClosedPorts() async {
         do { try await steps.refreshClosedPorts() } catch { logOpenPorts(error) }
         let addresses = MachineNetwork.addressesForOthers()
-        guard addressNews.withLock({ $0.isDue(addresses, at: .now) }) else { return }
-        let untold = await peers.cluster.announce { [settings, boundPort = peers.boundPort] metadata in
+        guard addressAnnouncer.withLock({ $0.isDue(addresses, at: .now) }) else { return }
+        let omitted = await peers.cluster.announce { [settings, boundPort = peers.boundPort] metadata in
             Self.listenerLabel(
                 settings, boundPort: boundPort, advertised: [metadata.address] + metadata.alternatives,
                 addresses: addresses
             ).write(to: &metadata)
         }
-        Self.warn(ofUntold: untold, logger)
+        Self.warn(omittedAddresses: omitted, logger)
     }
 
     /// Says at which addresses steps of other nodes reach this one.
-    static func warn(ofUntold addresses: [String], _ logger: Logger) {
+    static func warn(omittedAddresses addresses: [String], _ logger: Logger) {
         guard !addresses.isEmpty else { return }
         let named = addresses.prefix(5).joined(separator: ", ") + (addresses.count > 5 ? " and others" : "")
         logger.warning(

@@ -6,17 +6,17 @@ package import Interfaces
 
 /// What all nodes of the cluster keep between builds, for clients of this one.
 extension Node {
-    private static let nodesAskedAtOnce = 64
+    private static let concurrentQueriesMax = 64
 
     package func usage(
         _ request: UsageRequest, at nodes: [String],
         tell: @escaping @Sendable (_ node: String, UsageNews) async throws -> Void
     ) async throws {
-        let members = try Self.asked(nodes, of: await peers.cluster.allMembers)
+        let members = try Self.selectedMembers(nodes, of: await peers.cluster.allMembers)
         let service = UsageService(dialer: peers.cluster, disk: executing.disk)
         try await withThrowingTaskGroup(of: Void.self) { group in
             for (index, (name, member)) in members.enumerated() {
-                if index >= Self.nodesAskedAtOnce { try await group.next() }
+                if index >= Self.concurrentQueriesMax { try await group.next() }
                 group.addTask {
                     guard member.isUp else { return try await tell(name, .absent("it is dead")) }
                     try await service.ask(member, request) { try await tell(name, $0) }
@@ -29,19 +29,19 @@ extension Node {
     /// The members that are meant, each with a name of its own.
     ///
     /// Those that have said good-bye are none, and neither are the dead whose name another one has taken over.
-    static func asked(_ names: [String], of members: [Member]) throws(NodeError) -> [(name: String, member: Member)] {
+    static func selectedMembers(_ names: [String], of members: [Member]) throws(NodeError) -> [(name: String, member: Member)] {
         let up = members.filter(\.isUp)
         let dead = members.filter { member in
             member.state == .dead && !up.contains { $0.name == member.name }
         }
         let known = up + dead
-        for name in names where !known.contains(where: { $0.isCalled(name) }) { throw .unknownMember(name) }
+        for name in names where !known.contains(where: { $0.matches(name) }) { throw .unknownMember(name) }
         let counts = Dictionary(known.map { ($0.name, 1) }, uniquingKeysWith: +)
-        return known.filter { member in names.isEmpty || names.contains(where: member.isCalled) }
+        return known.filter { member in names.isEmpty || names.contains(where: member.matches) }
             .map { (counts[$0.name] == 1 ? $0.name : "\($0.name) (\($0.id))", $0) }
     }
 }
 
 extension Member {
-    fileprivate func isCalled(_ text: String) -> Bool { text == name || text == "\(id)" }
+    fileprivate func matches(_ text: String) -> Bool { text == name || text == "\(id)" }
 }

@@ -12,7 +12,7 @@ internal import Worker
 
 /// What a node says of its load and of what it holds.
 extension Node {
-    private static let loadPeriod = Duration.seconds(1)
+    private static let loadReportInterval = Duration.seconds(1)
 
     /// Reports the load again and again until the task is cancelled.
     func watchLoad() async {
@@ -21,7 +21,7 @@ extension Node {
             await refreshClosedPorts()
             await peers.stalls.poll()
             do {
-                try await Task.sleep(for: Self.loadPeriod)
+                try await Task.sleep(for: Self.loadReportInterval)
             } catch {
                 return
             }

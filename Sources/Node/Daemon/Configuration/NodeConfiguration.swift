@@ -136,7 +136,7 @@ package struct NodeConfiguration: Sendable {
 
     /// The HTTP server for the dashboard, metrics and health probes.
     package struct Monitoring: Sendable {
-        package var address = HTTPAddress.automatic
+        package var address = HTTPListenAddress.automatic
         package var dashboardURL: String?
 
         fileprivate static let settings: [NodeSetting] = [
@@ -491,7 +491,7 @@ package enum ListenAddress: Sendable, Hashable, CustomStringConvertible {
 }
 
 /// The value of `--http`.
-package enum HTTPAddress: Sendable, Hashable {
+package enum HTTPListenAddress: Sendable, Hashable {
     /// The default port on loopback, or a free port if that is in use.
     case automatic
     case fixed(PeerAddress)

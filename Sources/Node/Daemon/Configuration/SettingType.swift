@@ -194,7 +194,7 @@ extension SettingType<ListenAddress> {
     }
 }
 
-extension SettingType<HTTPAddress> {
+extension SettingType<HTTPListenAddress> {
     static var httpAddress: Self {
         .scalar("host:port", "HOST:PORT, such as 0.0.0.0:7980, or off") { address in
             address.requested?.description ?? "off"

@@ -65,7 +65,7 @@ extension Doctor {
             // A handshake with this node itself, at another of its addresses, ends the same way.
             let isOwn =
                 address.port == peers.boundPort
-                && (address.isLoopback || peers.toldAddresses.contains(address.host))
+                && (address.isLoopback || peers.announcedAddresses.contains(address.host))
             guard !isOwn else { return nil }
             return Finding(
                 .error, .key, "seed \(address) takes the connection but refuses this node",
@@ -133,7 +133,7 @@ extension Doctor {
                     [Self.probeTag] + [UInt8](repeating: id, count: bytes - 1), to: member.id)
             }
             try? await Task.sleep(for: Self.probeInterval)
-            guard let response = try? await ask(member, Request(probe: id)) else { return nil }
+            guard let response = try? await call(member, Request(probe: id)) else { return nil }
             arrived = max(arrived ?? 0, response.probeBytes)
         }
         return arrived
@@ -167,7 +167,7 @@ extension Doctor {
 
     func diagnoseClock(of member: Member) async -> [Finding] {
         let start = now
-        guard let time = try? await ask(member, Request()).time else { return [] }
+        guard let time = try? await call(member, Request()).time else { return [] }
         // The member read its clock between these two instants.
         let offset = time - min(max(time, start), now)
         guard abs(offset) > Self.clockOffsetSecondsMax else {

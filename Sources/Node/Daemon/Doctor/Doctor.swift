@@ -33,17 +33,17 @@ final class Doctor: Sendable {
     /// For all checks of one node; each of them has a shorter timeout.
     private static let checksTimeout = Duration.seconds(40)
     static let requestTimeout = Duration.seconds(5)
-    private static let nodesAtOnce = 64
+    private static let concurrentChecksMax = 64
 
     let settings: NodeConfiguration
-    let peers: PeerParts
+    let peers: ClusterComponents
     private let executing: ExecutionParts
     private let steps: ContainerExecutor
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
-    init(_ settings: NodeConfiguration, peers: PeerParts, executing: ExecutionParts, steps: ContainerExecutor) {
+    init(_ settings: NodeConfiguration, peers: ClusterComponents, executing: ExecutionParts, steps: ContainerExecutor) {
         (self.settings, self.peers, self.executing, self.steps) = (settings, peers, executing, steps)
     }
 
@@ -98,7 +98,7 @@ final class Doctor: Sendable {
 
     private func diagnose(_ member: Member) async -> [Finding] {
         do {
-            let findings = try await ask(member, Request(runsChecks: true), within: Self.checksTimeout).findings
+            let findings = try await call(member, Request(runsChecks: true), within: Self.checksTimeout).findings
             return (findings + (await diagnoseClock(of: member))).map { $0.at(member.name) }
         } catch {
             let remedy = "fix the problems with ports and MTU first, or run `peerbuild doctor` on that machine"
@@ -113,7 +113,7 @@ final class Doctor: Sendable {
         await withTaskGroup(of: (Int, [Finding]).self) { group in
             var results: [(Int, [Finding])] = []
             for (index, member) in members.enumerated() {
-                if index >= nodesAtOnce, let result = await group.next() { results.append(result) }
+                if index >= concurrentChecksMax, let result = await group.next() { results.append(result) }
                 group.addTask { (index, await check(member)) }
             }
             for await result in group { results.append(result) }
@@ -123,7 +123,7 @@ final class Doctor: Sendable {
 
     // MARK: The peer service
 
-    func ask(_ member: Member, _ request: Request, within timeout: Duration = requestTimeout) async throws -> Response {
+    func call(_ member: Member, _ request: Request, within timeout: Duration = requestTimeout) async throws -> Response {
         try await peers.cluster.withStream(.doctor, to: member.id, timeout: timeout) { stream in
             try await stream.send(Array(try JSONEncoder().encode(request)))
             return try JSONDecoder().decode(Response.self, from: Data(try await stream.receive() ?? []))

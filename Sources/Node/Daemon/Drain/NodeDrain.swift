@@ -23,7 +23,7 @@ final class NodeDrain: Sendable {
     /// For drains that name no limit.
     private let limit: Duration
     private let stores: NodeStores
-    private let peers: PeerParts
+    private let peers: ClusterComponents
     private let executing: ExecutionParts
     private let builds: BuildController
     private let isStopping = Atomic(false)
@@ -32,7 +32,7 @@ final class NodeDrain: Sendable {
     /// How far the last drain has come, for the live page.
     var lastWords: String? { words.withLock(\.self) }
 
-    init(_ settings: NodeConfiguration, stores: NodeStores, peers: PeerParts, executing: ExecutionParts, builds: BuildController)
+    init(_ settings: NodeConfiguration, stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, builds: BuildController)
     {
         (name, limit) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores

@@ -47,7 +47,7 @@ extension Node {
     /// Where a browser finds this node's HTTP port, such as `http://127.0.0.1:7980`; nil when the node serves none.
     ///
     /// A port on all interfaces is named with the host that peers use.
-    package var pageURL: String? {
+    package var dashboardURL: String? {
         guard var address = settings.process.httpAddress else { return nil }
         if address.host == "0.0.0.0" || address.host == "::" { address.host = peers.address.host }
         return "\(settings.process.httpHasTLS ? "https" : "http")://\(address)"
@@ -55,33 +55,33 @@ extension Node {
 }
 
 /// The node as the live page shows it.
-extension Node: LiveSource {
+extension Node: DashboardSource {
     /// Its share of the live page.
-    package var live: LiveNode { server.live }
+    package var live: DashboardService { server.live }
 
-    package var stories: [BuildStory] { builds.stories }
+    package var timelines: [BuildTimeline] { builds.timelines }
 
     package var pulls: RecentPulls { executing.counters.pulls }
 
-    package func sight() async -> NodeSnapshot {
-        var sight = NodeSnapshot()
-        sight.disk = FileSystem.space(at: root.path)
-        sight.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
-        sight.drain = door.refusal == nil ? nil : server.drains.own.lastWords
-        sight.warnings = await peers.cluster.warnings
-        if let lack = executing.fitness.lack { sight.warnings.insert("gets no steps: \(lack)", at: 0) }
-        return sight
+    package func snapshot() async -> NodeSnapshot {
+        var snapshot = NodeSnapshot()
+        snapshot.disk = FileSystem.space(at: root.path)
+        snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
+        snapshot.drain = door.refusal == nil ? nil : server.drains.own.lastWords
+        snapshot.warnings = await peers.cluster.warnings
+        if let lack = executing.fitness.lack { snapshot.warnings.insert("gets no steps: \(lack)", at: 0) }
+        return snapshot
     }
 }
 
-extension PeerParts {
+extension ClusterComponents {
     /// Creates the node's share of the live page.
-    func liveNode(_ stores: NodeStores, _ jobs: TaskRegistry) -> LiveNode {
+    func dashboardService(_ stores: NodeStores, _ jobs: TaskRegistry) -> DashboardService {
         let costs = StepCosts {
             (try? stores.records.cost(of: CacheKey($0))) ?? 0
         } holders: { [digests] keys in
             await digests.holders(of: keys.map { CacheKey($0) })
         }
-        return LiveNode(root: stores.root, costs: costs, dialer: cluster, jobs: jobs)
+        return DashboardService(root: stores.root, costs: costs, dialer: cluster, jobs: jobs)
     }
 }

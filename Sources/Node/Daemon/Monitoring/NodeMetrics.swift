@@ -20,7 +20,7 @@ struct NodeMetrics: Sendable {
         var text = MetricsText()
         let sizes = await store.current()
         let (meters, counters) = (node.meters.current, await node.counters())
-        Self.addBuildKits(meters, to: &text)
+        Self.addBuildKitMetrics(meters, to: &text)
         addLoad(await node.members(), builds: await node.builds().count, meters, to: &text)
         Self.addCluster(await node.clusterLoad(), to: &text)
         if let expiry = certificateExpiry() {
@@ -37,7 +37,7 @@ struct NodeMetrics: Sendable {
     }
 
     /// With buildkitd's names and labels, so that its dashboards and alerts go on working.
-    private static func addBuildKits(_ meters: Meters.Readings, to text: inout MetricsText) {
+    private static func addBuildKitMetrics(_ meters: Meters.Readings, to text: inout MetricsText) {
         let builds = "buildkit_builds_total"
         text.family(builds, "counter", "Builds that this node led to their end.")
         text.sample(builds, ["status": "success"], "\(meters.succeeded.count)")

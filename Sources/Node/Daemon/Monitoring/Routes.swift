@@ -11,7 +11,7 @@ package struct Routes: Sendable {
 
     private let node: Node
     private let metrics: NodeMetrics
-    private let page: PageRoutes
+    private let dashboard: DashboardRoutes
 
     /// `records` are the builds that the live page shows after their end.
     ///
@@ -19,18 +19,18 @@ package struct Routes: Sendable {
     package init(node: Node, records: any RecordedBuilds, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
-        page = PageRoutes(cluster: node.live.cluster, records: records)
+        dashboard = DashboardRoutes(cluster: node.live.cluster, records: records)
     }
 
     /// The response to a request that the server has let in.
-    package func answer(_ request: ServedRequest) async -> ServedResponse {
+    package func respond(_ request: ServedRequest) async -> ServedResponse {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz" where node.door.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
         case "/metrics": return await metrics.response()
-        default: return await page.answer(request) ?? .text("this node has nothing at this path", status: 404)
+        default: return await dashboard.respond(request) ?? .text("this node has nothing at this path", status: 404)
         }
     }
 }

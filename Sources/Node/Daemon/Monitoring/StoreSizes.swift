@@ -4,9 +4,9 @@ internal import Tasks
 /// The bytes of a node's cache by kind, counted seldom: a count reads the list of all layers, however often somebody scrapes.
 actor StoreSizes {
     /// A count is good for so long at least.
-    private static let period = Duration.seconds(10)
+    private static let intervalMin = Duration.seconds(10)
     /// The pause after a count is so many times its duration, which bounds the share of a processor that scrapes take.
-    private static let pauseFactor = 50
+    private static let delayFactor = 50
     /// A scrape waits so long for a count, and then shows the one before.
     private static let patience = Duration.seconds(2)
     /// BuildKit's kinds, which are shown even when they are empty.
@@ -36,7 +36,7 @@ actor StoreSizes {
             sizes = Dictionary(uniqueKeysWithValues: Self.kinds.map { ($0, 0) })
             for record in records { sizes[record.kind, default: 0] += UInt64(clamping: record.size) }
         }
-        due = .now + max(Self.period, began.duration(to: .now) * Self.pauseFactor)
+        due = .now + max(Self.intervalMin, began.duration(to: .now) * Self.delayFactor)
         counting.take()?.fulfil(())
     }
 }

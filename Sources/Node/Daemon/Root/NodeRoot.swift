@@ -28,14 +28,14 @@ struct NodeRoot: Sendable {
     init(_ settings: NodeConfiguration, _ logger: Logger) throws {
         let root = settings.root
         lock = try RootLock(root: root)
-        try RootOwners(root: root).adopt()
+        try RootOwnership(root: root).adopt()
         if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
-        try RootHistory(root: root).checkLayerFormat()
+        try RootMetadata(root: root).checkLayerFormat()
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)
         let snapshots = try SnapshotStore(root: root + "/snapshots")
-        try RootCheck(root: root, snapshots: snapshots, logger: logger).run()
+        try FileSystemCheck(root: root, snapshots: snapshots, logger: logger).run()
         if snapshots.droppedLayers > 0 {
             logger.notice("layers of another format were dropped", metadata: ["count": "\(snapshots.droppedLayers)"])
         }
@@ -50,7 +50,7 @@ struct NodeRoot: Sendable {
         ring = try ClusterKeyRing.atStart(
             keyFile: settings.process.keys ?? .withoutKey(), kept: root + "/keyring", now: UInt64(settings.process.startSeconds))
         try ring.keep(at: root + "/keyring")
-        RootHistory(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
+        RootMetadata(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
     }
 
     /// Opens the record store; a corrupt one is renamed and replaced, as it only holds what steps can produce again.

@@ -14,16 +14,16 @@ package final class StoreVerification: Sendable {
 
     /// - Throws: `StoreVerificationError` when what is damaged is to be set aside while a node runs on `root`,
     ///   `NodeError`, `SnapshotError` or `ContentStoreError` when it cannot be read.
-    package init(root: String, settingAside: Bool) throws {
+    package init(root: String, quarantining: Bool) throws {
         self.root = root
         guard FileManager.default.fileExists(atPath: root + "/snapshots") else {
             throw StoreVerificationError.noStore(root: root)
         }
-        try RootOwners(root: root).check()
+        try RootOwnership(root: root).check()
         do {
             lock = try RootLock(root: root)
         } catch NodeError.rootInUse {
-            guard !settingAside else { throw StoreVerificationError.nodeRuns(root: root) }
+            guard !quarantining else { throw StoreVerificationError.nodeRuns(root: root) }
             lock = nil
             snapshots = try SnapshotStore(reading: root + "/snapshots")
             content = ContentStore(reading: root + "/content")
@@ -42,7 +42,7 @@ package final class StoreVerification: Sendable {
     ///
     /// With `settingAside` the layer is taken out of use when it is damaged: the node fetches what is bad from a peer
     /// when it needs the layer, and keeps what is good.
-    package func verify(_ layer: Digest, settingAside: Bool) throws -> [String] {
+    package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
         let damages: [LayerDamage]
         do { damages = try inspector.verify(layer) } catch {
             // Collected by the node meanwhile.
@@ -50,7 +50,7 @@ package final class StoreVerification: Sendable {
             throw error
         }
         guard snapshots.contains(layer) else { return [] }
-        if settingAside, !damages.isEmpty {
+        if quarantining, !damages.isEmpty {
             // The node revokes the results that were built on the layer at its next start.
             try VerificationLog(in: RecordStore(path: root + "/records.sqlite")).scheduleRevocations(for: layer)
             try inspector.quarantineUnpinned(damages)
@@ -64,14 +64,14 @@ package final class StoreVerification: Sendable {
     /// Hashes a blob again; nil when the node has collected it meanwhile.
     ///
     /// With `settingAside` a damaged blob is deleted: the node fetches it from a peer or its registry when it needs it.
-    package func verify(blob: Digest, settingAside: Bool) throws -> VerifiedBlob? {
+    package func verify(blob: Digest, quarantining: Bool) throws -> VerifiedBlob? {
         let reader: BlobReader
         do throws(ContentStoreError) { reader = try content.reader(of: blob) } catch {
             if case .notFound = error { return nil }
             throw error
         }
         let damage = try reader.damage()
-        if settingAside, damage != nil { try content.delete(reader) }
+        if quarantining, damage != nil { try content.delete(reader) }
         return VerifiedBlob(bytes: reader.size, damage: damage?.description)
     }
 }

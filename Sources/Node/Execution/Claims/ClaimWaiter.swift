@@ -68,7 +68,7 @@ struct ClaimWaiter: Sendable {
     private func follow(
         _ execution: StepRequest, at holder: PeerID, _ observer: StepRequest.Observer, _ listening: Listening
     ) async {
-        let reason = "\(StepTrail.followingWait), which runs this step on \(dialer.name(of: holder))"
+        let reason = "\(StepActivity.followingWait), which runs this step on \(dialer.name(of: holder))"
         try? await WaitNotice.during(reason, observer.progress) { _ in
             while listening.holder.withLock(\.self) == holder, try await !join(execution, at: holder, observer, listening) {
                 try await Task.sleep(for: Self.retryDelay)

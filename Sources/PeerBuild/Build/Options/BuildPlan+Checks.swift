@@ -8,7 +8,7 @@ internal import OCI
 /// What is refused before a node is asked.
 extension BuildPlan {
     /// Refuses values that the node would refuse later, so that they count as wrong use.
-    func checkValues(_ options: BuildOptions) throws(BuildPlanError) {
+    func checkValues(_ options: BuildFlags) throws(BuildPlanError) {
         func require(
             _ flag: String, _ values: [String?], _ form: String, _ isValid: (String) -> Bool
         ) throws(BuildPlanError) {
@@ -37,13 +37,13 @@ extension BuildPlan {
     }
 
     /// Whether the policy beside the Dockerfile applies; fails for all that `--policy` asks to evaluate.
-    static func usesDefaultPolicy(_ options: BuildOptions) throws(BuildPlanError) -> Bool {
+    static func usesDefaultPolicy(_ options: BuildFlags) throws(BuildPlanError) -> Bool {
         var applies = true
         for text in options.policies {
             let fields = try CSVFields(text, flag: "--policy")
             let known = ["reset", "disabled", "strict", "log-level"]
             guard fields.fields.allSatisfy({ known.contains($0.key) }) else {
-                throw BuildPlanError(usage: "--policy \(text): \(policyAdvice)")
+                throw BuildPlanError(usage: "--policy \(text): \(policyHint)")
             }
             if ["reset", "disabled"].contains(where: { BuildxSyntax.boolean(fields[$0] ?? "") == true }) {
                 applies = false
@@ -53,17 +53,17 @@ extension BuildPlan {
     }
 
     /// Refuses to build a local Dockerfile that has a policy beside it.
-    func refuseLocalPolicy() throws(BuildPlanError) {
+    func rejectLocalPolicy() throws(BuildPlanError) {
         guard let directory = request.directories["dockerfile"], let name = request.attributes["filename"] else {
             return
         }
         for name in [name] + (name == Self.defaultDockerfile ? ["dockerfile"] : []) {
             let path = "\(directory)/\(name)"
             guard [path, path + ".rego"].allSatisfy(FileManager.default.fileExists(atPath:)) else { continue }
-            throw BuildPlanError("\(path).rego: \(Self.policyAdvice), or skip the policy with --policy disabled=true")
+            throw BuildPlanError("\(path).rego: \(Self.policyHint), or skip the policy with --policy disabled=true")
         }
     }
 
-    private static let policyAdvice =
+    private static let policyHint =
         "`peerbuild build` cannot evaluate Rego policies; build with `docker buildx build` against the same node"
 }

@@ -5,7 +5,7 @@ internal import OCI
 /// What flags and files of a command line ask a node to build.
 struct BuildPlan {
     /// What standard input and the file system are to a plan, so that mapping flags needs neither.
-    struct World {
+    struct ClientSystem {
         var environment: [String: String]
         /// Reads standard input whole.
         var standardInput: () throws -> [UInt8]
@@ -19,29 +19,29 @@ struct BuildPlan {
     /// Longest Dockerfile or archive that is taken from standard input.
     static let standardInputBytesMax = 1 << 30
 
-    private(set) var request = BuildRequest()
+    private(set) var request = SolveOptions()
     /// Remarks for the user before the build.
-    private(set) var remarks: [String] = []
+    private(set) var warnings: [String] = []
 
-    init(_ options: BuildOptions, _ world: World) throws {
+    init(_ options: BuildFlags, _ system: ClientSystem) throws {
         request.attributes["filename"] = Self.defaultDockerfile
-        try addContext(options, world)
-        addDockerfileOptions(options, world)
+        try addContext(options, system)
+        addDockerfileOptions(options, system)
         request.attributes.merge(try options.resources.attributes()) { $1 }
-        remarks += options.ignored.warnings
-        try addArguments(options, world)
+        warnings += options.ignored.warnings
+        try addArguments(options, system)
         try addNetwork(options)
         for text in options.buildContexts where !text.isEmpty { try addNamedContext(text) }
-        for text in options.secrets where !text.isEmpty { try addSecret(text, world) }
-        try addCache(options, world)
+        for text in options.secrets where !text.isEmpty { try addSecret(text, system) }
+        try addCache(options, system)
         if let file = options.imageIDFile { try OutputPath.checkFile(file, flag: "--iidfile") }
         if let file = options.metadataFile { try OutputPath.checkFile(file, flag: "--metadata-file") }
         for (type, value) in try options.attestations { request.attributes["attest:" + type] = value }
         // buildx checks the last one itself; `mode=delete` needs no permission here.
         request.entitlements += options.allowed.filter { !$0.isEmpty && $0 != "buildx.local.delete" }
         try checkValues(options)
-        try addPolicy(options, world)
-        try addAgents(options, world)
+        try addPolicy(options, system)
+        try addAgents(options, system)
         if let call = try options.frontendCall {
             request.attributes.merge(call.attributes) { $1 }
             request.isInternal = true
@@ -55,29 +55,29 @@ struct BuildPlan {
                 }
             }
             if request.exporters.isEmpty, options.outputs.isEmpty {
-                remarks.append(
+                warnings.append(
                     "no output is given, so the result stays in the build cache; see --output, --push, --load")
             }
         }
     }
 
-    private mutating func addPolicy(_ options: BuildOptions, _ world: World) throws {
+    private mutating func addPolicy(_ options: BuildFlags, _ system: ClientSystem) throws {
         guard try Self.usesDefaultPolicy(options) else { return }
-        try refuseLocalPolicy()
+        try rejectLocalPolicy()
         // Only the node sees the files of a repository or archive.
         if request.directories["dockerfile"] == nil { request.attributes["peerbuild.refuse-policy"] = "true" }
-        if BuildxSyntax.boolean(world.environment["BUILDX_DEFAULT_POLICY"] ?? "") == true {
-            remarks.append("BUILDX_DEFAULT_POLICY has no effect; policies need `docker buildx build`")
+        if BuildxSyntax.boolean(system.environment["BUILDX_DEFAULT_POLICY"] ?? "") == true {
+            warnings.append("BUILDX_DEFAULT_POLICY has no effect; policies need `docker buildx build`")
         }
     }
 
     // MARK: Contexts
 
-    private mutating func addContext(_ options: BuildOptions, _ world: World) throws {
+    private mutating func addContext(_ options: BuildFlags, _ system: ClientSystem) throws {
         let isRemote = Self.isURL(options.context)
         if options.context == "-" {
             guard options.file != "-" else { throw BuildPlanError(usage: "context and Dockerfile can't both be -") }
-            try addStandardInput(try world.standardInput(), options, world)
+            try addStandardInput(try system.standardInput(), options, system)
             return
         }
         if isRemote {
@@ -91,12 +91,12 @@ struct BuildPlan {
             if isRemote, request.directories["dockerfile"] != nil { request.attributes["dockerfilekey"] = "dockerfile" }
         }
         switch options.file.flatMap({ $0.isEmpty ? nil : $0 }) {
-        case "-"?: try addDockerfile(try world.standardInput(), world)
+        case "-"?: try addDockerfile(try system.standardInput(), system)
         case let file? where Self.isURL(file):
-            guard let bytes = world.remoteDockerfile else {
+            guard let bytes = system.remoteDockerfile else {
                 throw BuildPlanError(usage: "-f \(file): must be a path, -, or an HTTP or HTTPS URL")
             }
-            try addDockerfile(bytes, world)
+            try addDockerfile(bytes, system)
         case let file? where isRemote && !file.hasPrefix("/"): request.attributes["filename"] = file
         case let file?: try addDockerfile(at: file)
         case nil where !isRemote: request.directories["dockerfile"] = options.context
@@ -113,28 +113,28 @@ struct BuildPlan {
         request.attributes["filename"] = url.lastPathComponent
     }
 
-    private mutating func addDockerfile(_ bytes: [UInt8], _ world: World) throws {
-        let directory = try world.temporaryDirectory()
+    private mutating func addDockerfile(_ bytes: [UInt8], _ system: ClientSystem) throws {
+        let directory = try system.temporaryDirectory()
         try Data(bytes).write(to: URL(fileURLWithPath: directory + "/" + Self.defaultDockerfile))
         request.directories["dockerfile"] = directory
     }
 
     /// Standard input is an archive of the context, or a Dockerfile without one.
-    private mutating func addStandardInput(_ bytes: [UInt8], _ options: BuildOptions, _ world: World) throws {
+    private mutating func addStandardInput(_ bytes: [UInt8], _ options: BuildFlags, _ system: ClientSystem) throws {
         if Self.isArchive(bytes) {
-            let id = BuildRun.randomID()
+            let id = ClientBuild.randomID()
             request.uploads["/" + id] = bytes
             request.attributes["context"] = "http://buildkit-session/" + id
-            if let dockerfile = world.remoteDockerfile {
-                try addDockerfile(dockerfile, world)
+            if let dockerfile = system.remoteDockerfile {
+                try addDockerfile(dockerfile, system)
                 request.attributes["dockerfilekey"] = "dockerfile"
             } else {
                 request.attributes["filename"] = options.file ?? Self.defaultDockerfile
             }
             return
         }
-        try addDockerfile(bytes, world)
-        request.directories["context"] = try world.temporaryDirectory()
+        try addDockerfile(bytes, system)
+        request.directories["context"] = try system.temporaryDirectory()
     }
 
     private mutating func addNamedContext(_ text: String) throws {
@@ -143,7 +143,7 @@ struct BuildPlan {
             request.attributes["context:" + name] = value
         } else if value.hasPrefix("oci-layout://") {
             let layout = try ImageLayout(String(value.dropFirst("oci-layout://".count)))
-            let store = BuildRun.randomID()
+            let store = ClientBuild.randomID()
             request.layouts[store] = layout.directory
             request.attributes["context:" + name] = "oci-layout://\(store):\(layout.tag)@\(layout.digest)"
         } else {
@@ -156,12 +156,12 @@ struct BuildPlan {
 
     // MARK: Frontend options
 
-    private mutating func addDockerfileOptions(_ options: BuildOptions, _ world: World) {
+    private mutating func addDockerfileOptions(_ options: BuildFlags, _ system: ClientSystem) {
         request.attributes["target"] = options.target
         request.attributes["cgroup-parent"] = options.cgroupParent
         var platforms = options.platforms.flatMap { $0.split(separator: ",") }
             .map { $0.lowercased() == "local" ? Platform.host.description : String($0) }
-        if platforms.isEmpty, let standard = world.environment["DOCKER_DEFAULT_PLATFORM"], !standard.isEmpty {
+        if platforms.isEmpty, let standard = system.environment["DOCKER_DEFAULT_PLATFORM"], !standard.isEmpty {
             platforms = [standard]
         }
         if !platforms.isEmpty { request.attributes["platform"] = platforms.joined(separator: ",") }
@@ -180,18 +180,18 @@ struct BuildPlan {
         request.attributes["peerbuild.timeout"] = options.timeout
     }
 
-    private mutating func addArguments(_ options: BuildOptions, _ world: World) throws {
+    private mutating func addArguments(_ options: BuildFlags, _ system: ClientSystem) throws {
         for text in options.buildArguments {
             if text.contains("=") {
                 let (name, value) = try Self.pair(text, flag: "--build-arg")
                 request.attributes["build-arg:" + name] = value
-            } else if let value = world.environment[text] {
+            } else if let value = system.environment[text] {
                 // Without a value the variable is passed on; an unset one leaves the Dockerfile's default.
                 request.attributes["build-arg:" + text] = value
             }
         }
         let epoch = "SOURCE_DATE_EPOCH"
-        if request.attributes["build-arg:" + epoch] == nil, let value = world.environment[epoch], !value.isEmpty {
+        if request.attributes["build-arg:" + epoch] == nil, let value = system.environment[epoch], !value.isEmpty {
             request.attributes["build-arg:" + epoch] = value
         }
         for text in options.labels {
@@ -200,7 +200,7 @@ struct BuildPlan {
         }
     }
 
-    private mutating func addNetwork(_ options: BuildOptions) throws {
+    private mutating func addNetwork(_ options: BuildFlags) throws {
         switch options.network {
         case nil, "default"?, ""?: break
         case "none"?: request.attributes["force-network-mode"] = "none"
@@ -222,7 +222,7 @@ struct BuildPlan {
 
     // MARK: Secrets and agents
 
-    private mutating func addSecret(_ text: String, _ world: World) throws {
+    private mutating func addSecret(_ text: String, _ system: ClientSystem) throws {
         let fields = try CSVFields(text, flag: "--secret")
         guard let id = fields["id"], !id.isEmpty else { throw BuildPlanError(usage: "--secret \(text): id is missing") }
         for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
@@ -237,29 +237,29 @@ struct BuildPlan {
             }
             request.secrets[id] = secret
         } else {
-            request.secrets[id] = world.environment[id] == nil ? .file(id) : .environment(id)
+            request.secrets[id] = system.environment[id] == nil ? .file(id) : .environment(id)
         }
     }
 
     /// A regular file is read when a step asks for it; anything else, such as the pipe of `<(command)`, is read now.
-    private static func secret(in path: String) throws -> BuildRequest.SecretSource {
+    private static func secret(in path: String) throws -> SolveOptions.SecretSource {
         let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
         defer { try? file.close() }
         var status = stat()
         if fstat(file.fileDescriptor, &status) == 0, status.st_mode & S_IFMT == S_IFREG { return .file(path) }
-        return .content([UInt8](try file.read(upToCount: BuildRequest.SecretSource.bytesMax + 1) ?? Data()))
+        return .content([UInt8](try file.read(upToCount: SolveOptions.SecretSource.bytesMax + 1) ?? Data()))
     }
 
-    private mutating func addAgents(_ options: BuildOptions, _ world: World) throws {
+    private mutating func addAgents(_ options: BuildFlags, _ system: ClientSystem) throws {
         var agents = options.ssh.filter { !$0.isEmpty }
         let isCloneBySSH = options.context.hasPrefix("git@") || options.context.hasPrefix("ssh://")
-        if agents.isEmpty, isCloneBySSH, world.environment["SSH_AUTH_SOCK"] != nil { agents = ["default"] }
-        for text in agents { try addAgent(text, world) }
+        if agents.isEmpty, isCloneBySSH, system.environment["SSH_AUTH_SOCK"] != nil { agents = ["default"] }
+        for text in agents { try addAgent(text, system) }
     }
 
-    private mutating func addAgent(_ text: String, _ world: World) throws {
+    private mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
         let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
-        guard let socket = pair.count == 2 ? pair[1] : world.environment["SSH_AUTH_SOCK"], let id = pair.first else {
+        guard let socket = pair.count == 2 ? pair[1] : system.environment["SSH_AUTH_SOCK"], let id = pair.first else {
             throw BuildPlanError("--ssh \(text): no SSH agent; start one with ssh-agent or give ID=SOCKET")
         }
         var status = stat()
@@ -269,29 +269,29 @@ struct BuildPlan {
         }
         let keys = socket.split(separator: ",").map(String.init)
         request.sshAgents[id] =
-            isSocket ? socket : try SSHKeyAgent.start(keys: keys, in: try world.temporaryDirectory())
+            isSocket ? socket : try SSHKeyAgent.start(keys: keys, in: try system.temporaryDirectory())
     }
 
     // MARK: Cache
 
-    private mutating func addCache(_ options: BuildOptions, _ world: World) throws {
+    private mutating func addCache(_ options: BuildFlags, _ system: ClientSystem) throws {
         // Several images may share one flag.
         for text in options.cacheFrom.flatMap({ $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }) {
-            var option = try Self.cacheOption(text, flag: "--cache-from", world)
+            var option = try Self.cacheOption(text, flag: "--cache-from", system)
             if option.type == "local", option.attributes["digest"] == nil {
                 guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
                     throw BuildPlanError(usage: "--cache-from \(text): src is missing; add src=DIRECTORY")
                 }
                 // The first run of a CI job has no cache yet.
                 do { option.attributes["digest"] = try cache.manifestDigest() } catch {
-                    remarks.append("--cache-from \(text) is skipped: \(error)")
+                    warnings.append("--cache-from \(text) is skipped: \(error)")
                     continue
                 }
             }
             request.cacheImports.append(option)
         }
         request.cacheExports = try options.cacheTo.filter { !$0.isEmpty }
-            .map { try Self.cacheOption($0, flag: "--cache-to", world) }
+            .map { try Self.cacheOption($0, flag: "--cache-to", system) }
         if BuildxSyntax.boolean(request.attributes["build-arg:BUILDKIT_INLINE_CACHE"] ?? "") == true,
             !request.cacheExports.contains(where: { $0.type == "inline" })
         {
@@ -316,7 +316,7 @@ struct BuildPlan {
         }
     }
 
-    private static func cacheOption(_ text: String, flag: String, _ world: World) throws -> BuildRequest.CacheOption {
+    private static func cacheOption(_ text: String, flag: String, _ system: ClientSystem) throws -> SolveOptions.CacheOption {
         guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
         let fields = try CSVFields(text, flag: flag)
         guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }
@@ -324,7 +324,7 @@ struct BuildPlan {
         // Keys from the command line and a session token from the environment would not belong together.
         if type != "s3" || attributes["access_key_id"] == nil {
             for (name, variable) in cacheVariables[type] ?? [:] where attributes[name] == nil {
-                attributes[name] = world.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
+                attributes[name] = system.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
             }
         }
         return .init(type: type, attributes: attributes)

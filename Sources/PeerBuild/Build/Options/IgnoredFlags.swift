@@ -14,13 +14,13 @@ struct IgnoredFlags: ParsableArguments {
     @Option(help: .hidden) var securityOpt: [String] = []
 
     var warnings: [String] {
-        let flags: [(name: String, isGiven: Bool, advice: String?)] = [
+        let flags: [(name: String, isGiven: Bool, hint: String?)] = [
             ("builder", builder != nil, "--addr or PEERBUILD_HOST selects the node"),
             ("debug", debug, "see --progress plain, `peerbuild explain` and the node's --log-level"),
             ("compress", compress, nil), ("rm", rm, nil), ("force-rm", forceRm, nil),
             ("squash", squash, "use a multi-stage build"), ("isolation", isolation != nil, nil),
             ("security-opt", !securityOpt.isEmpty, "use RUN --security=insecure"),
         ]
-        return flags.filter(\.isGiven).map { "--\($0.name) has no effect" + ($0.advice.map { "; " + $0 } ?? "") }
+        return flags.filter(\.isGiven).map { "--\($0.name) has no effect" + ($0.hint.map { "; " + $0 } ?? "") }
     }
 }

@@ -9,7 +9,7 @@ struct MissingDockerfile: Error, CustomStringConvertible, UserFacing {
     let description: String
 
     /// Nil when the build has a Dockerfile, or gets it from elsewhere than the top of its context.
-    init?(_ request: BuildRequest) {
+    init?(_ request: SolveOptions) {
         let files = FileManager.default
         let others = ["context:dockerfile", "build-arg:BUILDKIT_SYNTAX"]
         guard let directory = request.directories["dockerfile"], others.allSatisfy({ request.attributes[$0] == nil }),

@@ -4,9 +4,9 @@ internal import Interfaces
 
 /// `--output`, `--push`, `--load`, `--tag` and `--annotation` as exporters.
 struct OutputFlags {
-    private(set) var exporters: [Client.BuildRequest.Exporter] = []
+    private(set) var exporters: [Client.SolveOptions.Exporter] = []
 
-    init(_ options: BuildOptions) throws(BuildPlanError) {
+    init(_ options: BuildFlags) throws(BuildPlanError) {
         for text in options.outputs where !text.isEmpty {
             if let exporter = try Self.exporter(text) { exporters.append(exporter) }
         }
@@ -37,7 +37,7 @@ struct OutputFlags {
     }
 
     /// One `--output`; nil for `type=cacheonly`.
-    private static func exporter(_ text: String) throws(BuildPlanError) -> Client.BuildRequest.Exporter? {
+    private static func exporter(_ text: String) throws(BuildPlanError) -> Client.SolveOptions.Exporter? {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
         if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
         let fields = try CSVFields(text, flag: "--output")
@@ -56,7 +56,7 @@ struct OutputFlags {
             }
             return destination
         }
-        var output = Client.BuildRequest.Exporter(type: exporter.type.description, attributes: attributes)
+        var output = Client.SolveOptions.Exporter(type: exporter.type.description, attributes: attributes)
         switch exporter.destination(attributes) {
         case .registry:
             guard destination == nil else { throw BuildPlanError(usage: "--output \(text): \(type) takes no dest") }
@@ -67,7 +67,7 @@ struct OutputFlags {
         return output
     }
 
-    private static func file(_ destination: String?, type: ExporterType) -> Client.BuildRequest.Target {
+    private static func file(_ destination: String?, type: ExporterType) -> Client.SolveOptions.Target {
         switch destination {
         case "-"?: .standardOutput
         case let file?: .file(file)
@@ -77,7 +77,7 @@ struct OutputFlags {
     }
 
     /// `[TYPE:]KEY=VALUE`; types are those of image indexes and manifests.
-    private static func annotate(_ exporter: inout Client.BuildRequest.Exporter, _ text: String) throws(BuildPlanError) {
+    private static func annotate(_ exporter: inout Client.SolveOptions.Exporter, _ text: String) throws(BuildPlanError) {
         let (name, value) = try BuildPlan.pair(text, flag: "--annotation")
         let types = ["index", "manifest", "index-descriptor", "manifest-descriptor"]
         guard let colon = name.firstIndex(of: ":") else {

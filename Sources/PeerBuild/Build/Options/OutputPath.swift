@@ -8,17 +8,17 @@ enum OutputPath {
     /// Refuses a file that cannot be written; with `createsParents` its directory need not exist yet.
     static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(BuildPlanError) {
         if let isDirectory = isDirectory(path) {
-            guard !isDirectory else { throw refusal(path, flag, EISDIR) }
-            guard access(path, W_OK) == 0 else { throw refusal(path, flag, errno) }
+            guard !isDirectory else { throw writeError(path, flag, EISDIR) }
+            guard access(path, W_OK) == 0 else { throw writeError(path, flag, errno) }
             return
         }
         if createsParents { return try checkDirectory(path, flag: flag) }
         let directory = parent(of: path)
         guard let isDirectory = isDirectory(directory) else {
-            throw refusal(path, flag, errno, "directory \(directory)")
+            throw writeError(path, flag, errno, "directory \(directory)")
         }
-        guard isDirectory else { throw refusal(path, flag, ENOTDIR, directory) }
-        guard access(directory, W_OK | X_OK) == 0 else { throw refusal(path, flag, errno, "directory \(directory)") }
+        guard isDirectory else { throw writeError(path, flag, ENOTDIR, directory) }
+        guard access(directory, W_OK | X_OK) == 0 else { throw writeError(path, flag, errno, "directory \(directory)") }
     }
 
     /// Refuses a directory that is none, or that cannot be made.
@@ -27,19 +27,19 @@ enum OutputPath {
         while isDirectory(existing) == nil, errno == ENOENT, existing != "/", existing != "." {
             existing = parent(of: existing)
         }
-        guard isDirectory(existing) == true else { throw refusal(path, flag, ENOTDIR, existing) }
-        guard access(existing, W_OK | X_OK) == 0 else { throw refusal(path, flag, errno, "directory \(existing)") }
+        guard isDirectory(existing) == true else { throw writeError(path, flag, ENOTDIR, existing) }
+        guard access(existing, W_OK | X_OK) == 0 else { throw writeError(path, flag, errno, "directory \(existing)") }
     }
 
     static func write(_ bytes: some Collection<UInt8>, to path: String, flag: String) throws(BuildPlanError) {
         let file = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o666)
-        guard file >= 0 else { throw refusal(path, flag, errno) }
+        guard file >= 0 else { throw writeError(path, flag, errno) }
         defer { close(file) }
         var rest = Array(bytes)[...]
         while !rest.isEmpty {
             let count = rest.withUnsafeBytes { Glibc.write(file, $0.baseAddress, $0.count) }
             if count < 0, errno == EINTR { continue }
-            guard count > 0 else { throw refusal(path, flag, errno) }
+            guard count > 0 else { throw writeError(path, flag, errno) }
             rest = rest.dropFirst(count)
         }
     }
@@ -58,7 +58,7 @@ enum OutputPath {
         return slash == trimmed.startIndex ? "/" : String(trimmed[..<slash])
     }
 
-    private static func refusal(
+    private static func writeError(
         _ path: String, _ flag: String, _ code: Int32, _ place: String? = nil
     ) -> BuildPlanError {
         let reason = String(cString: strerror(code))

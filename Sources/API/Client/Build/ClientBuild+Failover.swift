@@ -1,0 +1,210 @@
+internal import Protos
+internal import GRPCCore
+internal import GRPCTransport
+internal import Synchronization
+
+extension ClientBuild {
+    /// Between two questions whether a node still answers.
+    private static let healthCheckInterval = Duration.seconds(5)
+    /// A node that does not answer for so long counts as dead, if there is another one; nodes wait as long for a client.
+    private static let idleTimeout = Duration.seconds(30)
+
+    /// The same if no other node answers either.
+    private static let lastNodeIdleTimeout = Duration.seconds(300)
+    /// For the answer to a single health check.
+    private static let healthCheckTimeout = Duration.seconds(5)
+
+    /// An attempt that another node may complete.
+    private struct FailedAttempt: Error {
+        let failure: FailoverPolicy.Failure
+        let address: NodeAddress
+        let error: any Error
+    }
+
+    /// Runs a build at the first address that answers, and fails over (`FailoverPolicy`) when its node dies or hangs before
+    /// the result is there.
+    ///
+    /// The request is made again as it was, under the same reference: its steps that ran elsewhere are found there, or joined,
+    /// and the node asks only for files that have no copy in the cluster.
+    ///
+    /// `lost` hears of each node that died, and how that showed; or that drains, with `HandedOver`.
+    /// With `wantsReport` the node is asked for one at the end.
+    ///
+    /// - Throws: what the build failed with; `UnreachableError` when no node answers.
+    package static func run(
+        _ request: SolveOptions, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
+        onFailover: @Sendable (NodeAddress, any Error) -> Void,
+        report: @escaping @Sendable (ProgressUpdate) async -> Void
+    ) async throws -> Outcome {
+        let reference = randomID()
+        let hasFailedOver = Mutex(false)
+        let failover = FailoverState()
+        var failoverOrder = addresses
+        do {
+            while true {
+                do {
+                    return try await withFailover(at: failoverOrder, tls: tls, onFailover: onFailover) { [failoverOrder] connection in
+                        var run = ClientBuild(request, on: connection, reference: reference)
+                        run.traits = ["keeps-reference"]
+                        if !FailoverPolicy(failoverOrder).alternatives(to: connection.address).isEmpty {
+                            run.traits.append("has-other-nodes")
+                        }
+                        if hasFailedOver.withLock({ exchange(&$0, with: true) }) {
+                            run.traits += ["has-moved"] + failover.traits
+                        }
+                        run.failover = failover
+                        if request.detachment != nil { run.traits.append("detached") }
+                        let migration = BuildMigration(reference: reference, coordinator: connection, addresses: addresses, tls: tls)
+                        do {
+                            var outcome = try await migration.during { [run] in try await run.run(report) }
+                            if wantsReport { outcome.report = await connection.report(of: reference) }
+                            await request.trace?.end(nil, at: connection)
+                            return outcome
+                        } catch {
+                            if !(error is BuildMigrated) { await request.trace?.end(error, at: connection) }
+                            throw error
+                        }
+                    }
+                } catch let move as BuildMigrated {
+                    onFailover(move.from, move)
+                    // The old address comes last: its node may be back by then, or others stand behind it.
+                    failoverOrder =
+                        [move.to] + Self.failoverOrder(after: move.from, in: addresses).filter { $0 != move.to } + [move.from]
+                }
+            }
+        } catch var failure as SolveError where failure.isConnectionLost {
+            failure.message +=
+                "; give the command again with a live node in --addr, which reuses the steps of the other nodes"
+                + " (those that still run wait 2 minutes for it, and begin anew later)"
+            if addresses.count == 1, case .unix = addresses[0] {
+                failure.message += ". With several addresses a build goes on by itself"
+            }
+            throw failure
+        }
+    }
+
+    /// Runs `body` at one node after the other, as `FailoverPolicy` decides.
+    static func withFailover<Result: Sendable>(
+        at addresses: [NodeAddress], tls: NodeConnection.TLS?, onFailover: @Sendable (NodeAddress, any Error) -> Void,
+        _ body: @escaping @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
+        var policy = FailoverPolicy(addresses)
+        var reported: Set<NodeAddress> = []
+        let origin = ContinuousClock.now
+        while true {
+            let start = origin.duration(to: .now)
+            do {
+                return try await NodeConnection.with(anyOf: policy.candidates, tls: tls) { [policy] connection in
+                    try await attempt(on: connection, others: policy.alternatives(to: connection.address), tls, body)
+                }
+            } catch let failed as FailedAttempt {
+                let delay = policy.failed(failed.failure, at: failed.address, start: start, now: .now - origin)
+                guard let delay else { throw failed.error }
+                if reported.insert(failed.address).inserted || failed.failure == .lost {
+                    onFailover(failed.address, failed.error)
+                }
+                try await Task.sleep(for: delay)
+            } catch let error as UnreachableError where !StandardOutput.hasBegun.load(ordering: .relaxed) {
+                try Task.checkCancellation()
+                guard let delay = policy.unreachable(at: .now - origin) else { throw error }
+                try await Task.sleep(for: delay)
+            }
+        }
+    }
+
+    /// Runs `body` and watches the node.
+    ///
+    /// - Throws: `FailedAttempt` if the node is to blame and there are `others`; else the error of `body`.
+    private static func attempt<Result: Sendable>(
+        on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?,
+        _ body: @escaping @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
+        guard !others.isEmpty else { return try await body(connection) }
+        do {
+            return try await withThrowingTaskGroup(of: Result.self) { group in
+                defer { group.cancelAll() }
+                group.addTask { try await body(connection) }
+                group.addTask { throw try await waitForIdleTimeout(on: connection, others: others, tls) }
+                guard let result = try await group.next() else { throw CancellationError() }
+                return result
+            }
+        } catch {
+            try Task.checkCancellation()
+            let failure = error as? SolveError
+            // Whatever has become of the node since, nobody wants a build that a command has cancelled.
+            guard !(error is FailedAttempt || error is BuildMigrated), failure?.isCancelledByCommand != true,
+                !StandardOutput.hasBegun.load(ordering: .relaxed)
+            else { throw error }
+            let isStopped = (error as? RuntimeError)?.code == .clientIsStopped
+            let cause: any Error = isStopped ? UnreachableError(endedAt: connection.address) : error
+            // This very connection is asked: behind a load balancer a new one says nothing about the node.
+            if await connection.checkHealth(within: healthCheckTimeout) == .closed {
+                let kind: FailoverPolicy.Failure = connection.transport.receivedBytes > 0 ? .lost : .unanswered
+                throw FailedAttempt(failure: kind, address: connection.address, error: cause)
+            }
+            // A node that lives has said why the build failed.
+            guard failure?.isConnectionLost == true || failure?.isReferenceInUse == true || cause is UnreachableError
+            else { throw error }
+            throw FailedAttempt(failure: .refused, address: connection.address, error: cause)
+        }
+    }
+
+    /// The addresses that are tried once a node has died: those behind it, then those before, which may be back.
+    package static func failoverOrder(after onFailover: NodeAddress, in addresses: [NodeAddress]) -> [NodeAddress] {
+        guard let index = addresses.firstIndex(of: onFailover) else { return addresses }
+        return Array(addresses[(index + 1)...] + addresses[..<index])
+    }
+
+    /// Returns when the node has stopped answering, as one that hangs or is cut off does, and the work can go on at another.
+    private static func waitForIdleTimeout(
+        on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?
+    ) async throws -> FailedAttempt {
+        var lastReceived = (bytes: connection.transport.receivedBytes, at: SuspendingClock.now)
+        while true {
+            try await Task.sleep(for: healthCheckInterval)
+            _ = await connection.checkHealth(within: healthCheckTimeout)
+            // Any byte counts: on a slow link the answer may be queued behind much data.
+            let bytes = connection.transport.receivedBytes
+            if bytes != lastReceived.bytes { lastReceived = (bytes, .now) }
+            let idleTime = lastReceived.at.duration(to: .now)
+            guard idleTime >= idleTimeout, !StandardOutput.hasBegun.load(ordering: .relaxed) else { continue }
+            let error = SolveError(
+                RPCError(code: .unavailable, message: "no answer for \(idleTime.components.seconds) s"))
+            if await anyResponds(others, tls), connection.transport.receivedBytes == bytes {
+                return FailedAttempt(failure: .lost, address: connection.address, error: error)
+            }
+            if idleTime >= lastNodeIdleTimeout { throw error }
+        }
+    }
+
+    private static func anyResponds(_ addresses: [NodeAddress], _ tls: NodeConnection.TLS?) async -> Bool {
+        for address in addresses {
+            let result: Void? = try? await NodeConnection.with(anyOf: [address], tls: tls) { connection in
+                // Throwing also ends a TLS handshake that hangs.
+                guard await connection.checkHealth(within: healthCheckTimeout) == .answered else {
+                    throw CancellationError()
+                }
+            }
+            if result != nil { return true }
+        }
+        return false
+    }
+}
+
+extension NodeConnection {
+    fileprivate enum Health { case answered, silent, closed }
+
+    /// Makes one health check; any answer of the node counts, also an error.
+    fileprivate func checkHealth(within timeout: Duration) async -> Health {
+        var options = Self.options
+        options.timeout = timeout
+        let start = ContinuousClock.now
+        do {
+            _ = try await Grpc_Health_V1_Health.Client(wrapping: client).check(.init(), options: options)
+            return .answered
+        } catch {
+            if (error as? RPCError)?.code == .unimplemented { return .answered }
+            return .now - start >= timeout ? .silent : .closed
+        }
+    }
+}

@@ -1,0 +1,73 @@
+internal import CacheMap
+internal import ClusterModel
+internal import LLB
+internal import DashboardModel
+internal import OCI
+internal import Cluster
+internal import Interfaces
+internal import Solver
+
+/// A build as the live page shows it.
+extension Build {
+    /// Nil for probes of clients, and for references that no record can have.
+    var timeline: BuildTimeline? {
+        guard isShown else { return nil }
+        var summary = BuildTimeline.Summary(
+            reference: request.reference, attributes: request.attributes,
+            imageNames: request.exporters.compactMap { $0.attributes["name"] }, started: progress.started)
+        summary.coordinator = node.dialer.name(of: node.dialer.selfID)
+        return progress.timeline(summary)
+    }
+
+    var isShown: Bool { !request.isInternal && HistoryEntry.isReference(request.reference) }
+
+    var storyText: [UInt8]? { timeline?.text }
+
+    /// Notes what only the solver knows, before it forgets the build.
+    func closeTimeline(failure: String?) async {
+        guard isShown else { return }
+        let outcomes = await node.solver.outcomes(for: id)
+        progress.updateTimeline { notes in
+            var (blobs, others) = ([Digest: Int64](), Set<Digest>())
+            for (digest, outcome) in outcomes {
+                if notes.activities[digest]?.key == nil { notes.activities[digest, default: .init()].key = outcome.key?.digest }
+                for blob in outcome.result?.outputs.flatMap({ $0?.layers.compactMap(\.blob) ?? [] }) ?? [] {
+                    blobs[blob.digest] = max(0, blob.size)
+                    if notes.kinds[digest] == .source { others.insert(blob.digest) }
+                }
+            }
+            // A cached step spares its image, whose blobs are then only known as the lowest layers of results.
+            if notes.kinds.values.contains(.image) {
+                notes.imageBytes = blobs.filter { !others.contains($0.key) }.values.reduce(0, &+)
+            }
+            (notes.ended, notes.failure) = (UnixTime.now(), failure)
+        }
+    }
+}
+
+/// The things that a build keeps for its story alone.
+struct StoryNotes: Sendable {
+    var kinds: [Digest: StepTimeline.Kind] = [:]
+    var activities: [Digest: StepActivity] = [:]
+    /// Nanoseconds since 1970.
+    var ended: Int64?
+    var failure: String?
+    /// Of the blobs of registries that it has used.
+    var imageBytes: Int64 = 0
+
+    mutating func note(_ vertex: Vertex) {
+        kinds[vertex.digest] =
+            switch vertex.operation.op {
+            case .exec: .run
+            case .source(let source): source.imageName != nil ? .image : .source
+            default: .files
+            }
+    }
+}
+
+extension BuildTimeline {
+    /// Bytes that registries sent for the steps that ran for this build.
+    var registryBytes: Int64 {
+        steps.filter { $0.state(in: summary.reference) == .ran }.reduce(0) { $0 &+ ($1.report?.moved.registry ?? 0) }
+    }
+}

@@ -1,0 +1,80 @@
+internal import HTTPServing
+internal import DashboardAssets
+internal import Interfaces
+
+/// Answers the paths of the live page: its files, its stream, and builds of the history.
+struct DashboardRoutes: Sendable {
+    /// Names of steps and their output come from anybody who may build: nothing but the page's own files may run or load.
+    private static let policy =
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
+        + "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+    /// Proxies are told to pass each piece on at once.
+    private static let headers = [
+        "Content-Security-Policy": policy, "Referrer-Policy": "no-referrer", "X-Accel-Buffering": "no",
+        "Cross-Origin-Resource-Policy": "same-origin",
+    ]
+    private static let types = [
+        "html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml",
+    ]
+    /// A step that says nothing sends a zero byte this often, or the server would close its connection as idle.
+    private static let keepaliveInterval = Duration.seconds(10)
+
+    let cluster: any LiveCluster
+    let records: any RecordedBuilds
+
+    /// Nil for a path that is not the page's.
+    func respond(_ request: ServedRequest) async -> ServedResponse? {
+        guard request.path.hasPrefix("/live/") else { return Self.file(at: request.path) }
+        // Other sites could not read the answers, but could take up all streams.
+        guard request.headers["sec-fetch-site"] != "cross-site" else {
+            return .text("only the node's own page may ask for this", status: 403)
+        }
+        let (build, step) = (request.query["build"] ?? "", request.query["step"] ?? "")
+        switch request.path {
+        case "/live/events": return Self.lines(.stream { try await events(to: $0) })
+        case "/live/builds": return Self.lines(.bytes(await records.newest()))
+        case "/live/build":
+            return await records.timeline(of: build).map { Self.lines(.bytes($0)) }
+                ?? .text("no live node has a record of this build", status: 404)
+        case "/live/why": return Self.lines(.bytes(await records.why(of: build, step: step)))
+        case "/live/log" where !step.isEmpty: return Self.lines(.stream { try await log(build, step, to: $0) })
+        default: return nil
+        }
+    }
+
+    private static func lines(_ body: ServedResponse.Body) -> ServedResponse {
+        ServedResponse(type: "text/plain; charset=utf-8", headers: headers, body: body)
+    }
+
+    private static func file(at path: String) -> ServedResponse? {
+        let name = path == "/" ? "index.html" : String(path.dropFirst())
+        var count = 0
+        guard let type = name.split(separator: ".").last.flatMap({ types[String($0)] }),
+            let bytes = peerbuild_page_file(name, &count)
+        else { return nil }
+        return ServedResponse(
+            type: type + "; charset=utf-8", headers: headers,
+            body: .bytes(Array(UnsafeBufferPointer(start: bytes, count: count))))
+    }
+
+    private func events(to stream: ResponseStream) async throws {
+        do { try await cluster.watch { try await stream.write($0) } } catch {
+            try Task.checkCancellation()
+            try await stream.write("! \(error)\n")
+        }
+    }
+
+    private func log(_ build: String, _ step: String, to stream: ResponseStream) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { try await records.log(of: build, step: step) { try await stream.write($0) } }
+            group.addTask {
+                while true {
+                    try await Task.sleep(for: Self.keepaliveInterval)
+                    try await stream.write([0])
+                }
+            }
+            try await group.next()
+        }
+    }
+}

@@ -1,0 +1,55 @@
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+internal import Cluster
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Synchronization
+
+/// Chooses the address that a build's link names.
+///
+/// The link has to work when the build's home has died. So it names the address that all nodes share, if the operator has
+/// given one, else the page of the next node, and the home's own only where the client could reach no other.
+final class DashboardLinks: Sendable {
+    /// A build waits this long for a peer's address, once for each peer and `memory`.
+    private static let responseTimeout = Duration.milliseconds(250)
+    /// A peer may have restarted with another address meanwhile.
+    private static let addressTTL = Duration.seconds(30)
+    private static let addressBytesMax = 200
+    private static let plain = CharacterSet(
+        charactersIn: "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._")
+
+    /// This node's page, such as `http://127.0.0.1:8372`; pending where it serves none.
+    let own = Promise<(address: String, isShared: Bool)>()
+    private let dialer: any PeerDialer
+    private let neighbour = Mutex<(id: PeerID, address: String?, asked: ContinuousClock.Instant)?>(nil)
+
+    init(dialer: any PeerDialer) { self.dialer = dialer }
+
+    func link(to reference: String) async -> String? {
+        guard let own = try? own.outcome?.get() else { return nil }
+        let address = (own.isShared ? nil : await neighbourAddress()) ?? own.address
+        return reference.addingPercentEncoding(withAllowedCharacters: Self.plain).map { "\(address)/#b/\($0)" }
+    }
+
+    private func neighbourAddress() async -> String? {
+        let peers = dialer.livePeers.filter { $0.state == .alive && !$0.load.isDraining }
+        guard let peer = peers.first(where: { $0.id > dialer.selfID }) ?? peers.first else { return nil }
+        if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.asked < Self.addressTTL {
+            return known.address
+        }
+        let response: Peerbuild_Peer_V1_LiveResponse? = try? await dialer.call(
+            .live, at: peer.id, Peerbuild_Peer_V1_LiveRequest.with { $0.address = true }, timeout: Self.responseTimeout)
+        let address = response.flatMap { Self.address($0.address, isOnThisMachine: peer.address.isLoopback) }
+        neighbour.withLock { $0 = (peer.id, address, .now) }
+        return address
+    }
+
+    /// A peer's address, if it is one that this node's client can open.
+    private static func address(_ text: String, isOnThisMachine: Bool) -> String? {
+        guard text.utf8.count <= addressBytesMax, text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) }),
+            let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()
+        else { return nil }
+        return isOnThisMachine || !PeerAddress(host: host, port: 0).isLoopback ? text : nil
+    }
+}

@@ -1,0 +1,111 @@
+internal import OCI
+package import Interfaces
+
+/// One vertex of a build as the live page shows it.
+package struct StepTimeline: Sendable, Hashable {
+    /// The work of a vertex.
+    package enum Kind: String, Sendable {
+        /// A command in a container, which takes a slot.
+        case run
+        /// A copy, a merge or a difference of files.
+        case files
+        /// An image of a registry.
+        case image
+        /// Any other source.
+        case source
+        /// No operation of the graph: an export, or a note.
+        case other
+    }
+
+    /// The place of a vertex on its way, or the way in which it has ended.
+    package enum State: String, Sendable {
+        /// It waits for its inputs, or nobody wanted it.
+        case pending
+        case queued, running
+        /// It runs for another build.
+        case following
+        case ran, loaded, shared, failed, cancelled
+        /// Its record was at the home, or at another node.
+        case here, peer
+        /// A later step was found, so nobody looked for its own record.
+        case cached
+    }
+
+    /// Hex digits of a digest that name a step or its key.
+    package static let digits = 12
+    /// Inputs and candidates that a line names.
+    private static let listMax = 64
+    private static let errorBytesMax = 2_000
+
+    package var progress: VertexProgress
+    package var kind: Kind
+    package var report: BuildReport.Vertex?
+    package var activity: StepActivity
+
+    package init(_ progress: VertexProgress, kind: Kind, report: BuildReport.Vertex?, activity: StepActivity) {
+        self.progress = progress
+        self.kind = kind
+        self.report = report
+        self.activity = activity
+    }
+
+    /// Its state as the build with that reference sees it.
+    package func state(in build: String) -> State {
+        let isShared = activity.build.map { $0 != build } ?? false
+        guard progress.completed != nil else {
+            if isShared || activity.wait?.hasPrefix(StepActivity.followingWait) == true { return .following }
+            if activity.queued != nil { return activity.ran == nil ? .queued : .running }
+            return progress.started == nil ? .pending : .running
+        }
+        guard progress.error.isEmpty else { return progress.error == "context canceled" ? .cancelled : .failed }
+        switch report?.outcome {
+        case .executed: return isShared ? .shared : .ran
+        case .loaded: return .loaded
+        case .merged: return .shared
+        // A report says so until it is told better, a moment after the end.
+        case .cachedLocal: return progress.isCached ? .here : .ran
+        case .cachedPeer: return .peer
+        case nil: return progress.isCached ? .cached : .ran
+        }
+    }
+
+    /// The key of its line.
+    package func key(in build: String) -> String { "s/\(Self.short(progress.digest))/\(build)" }
+
+    /// Its line; `place` counts the build's steps in the order in which they came.
+    package func line(in build: String, index: Int) -> ItemLine {
+        var line = ItemLine(key(in: build))
+        line.add("place", number: Int64(index))
+        line.add("name", progress.name)
+        line.add("kind", kind.rawValue)
+        line.add("state", state(in: build).rawValue)
+        line.add("inputs", texts: progress.inputs.prefix(Self.listMax).map(Self.short))
+        line.add("queued", time: activity.queued)
+        line.add("start", time: activity.queued == nil ? progress.started : activity.ran)
+        line.add("end", time: progress.completed)
+        line.add("wait", progress.completed == nil ? activity.wait : nil)
+        line.add("expected", seconds: activity.expectedSeconds)
+        line.add("with", activity.build == build ? nil : activity.build)
+        line.add("key", activity.key.map(Self.short))
+        line.add("error", progress.error, bytesMax: Self.errorBytesMax)
+        line.add("digest", progress.completed == nil ? nil : "\(progress.digest)")
+        guard let report else { return line }
+        line.add("node", report.node)
+        line.add("attempts", count: report.attempts > 1 ? report.attempts : 0)
+        line.add("pulled", count: Int(clamping: report.moved.pulled))
+        line.add("registry", count: Int(clamping: report.moved.registry))
+        line.add("candidates", objects: report.candidates.prefix(Self.listMax).map(Self.object))
+        return line
+    }
+
+    private static func object(_ candidate: BuildReport.Candidate) -> ItemLine {
+        var object = ItemLine("")
+        object.add("node", candidate.node)
+        object.add("delay", seconds: candidate.queueDelaySeconds)
+        object.add("bytes", number: candidate.bytesToPull)
+        object.add("score", seconds: candidate.scoreSeconds)
+        return object
+    }
+
+    private static func short(_ digest: Digest) -> String { String(digest.hex.prefix(digits)) }
+}

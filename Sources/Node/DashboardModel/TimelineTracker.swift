@@ -1,0 +1,40 @@
+/// Keeps a table's lines of builds as their stories are: writes what has changed, and nothing else.
+package struct TimelineTracker: Sendable {
+    /// The stories as far as the table has them.
+    private var written: [String: (summary: BuildTimeline.Summary, steps: [StepTimeline])] = [:]
+
+    package init() {}
+
+    /// Makes `table` show these builds and no others; of two with one reference the first counts.
+    ///
+    /// Steps for which the table has no room are tried again next time.
+    package mutating func show(_ timelines: [BuildTimeline], in table: inout ItemTable) {
+        var seen: Set<String> = []
+        let timelines = timelines.filter { seen.insert($0.summary.reference).inserted }
+        let starts = Dictionary(uniqueKeysWithValues: timelines.map { ($0.summary.reference, $0.summary.started) })
+        for (reference, old) in written where starts[reference] != old.summary.started {
+            for step in old.steps { table.remove(step.key(in: reference)) }
+            table.remove(old.summary.line.key)
+            written[reference] = nil
+        }
+        // All builds before any steps: a full table then still names them.
+        for summary in timelines.map(\.summary) where written[summary.reference]?.summary != summary {
+            let line = summary.line
+            guard table.set(line.bytes, for: line.key) else { continue }
+            written[summary.reference, default: (summary, [])].summary = summary
+        }
+        for timeline in timelines { showSteps(of: timeline, in: &table) }
+    }
+
+    private mutating func showSteps(of timeline: BuildTimeline, in table: inout ItemTable) {
+        let reference = timeline.summary.reference
+        guard var steps = written[reference]?.steps, steps != timeline.steps else { return }
+        for (index, step) in timeline.steps.enumerated() where index >= steps.count || steps[index] != step {
+            let line = step.line(in: reference, index: index)
+            guard table.set(line.bytes, for: line.key) else { break }
+            if index < steps.count { steps[index] = step } else { steps.append(step) }
+        }
+        // One array for both makes the next comparison cheap.
+        written[reference]?.steps = steps == timeline.steps ? timeline.steps : steps
+    }
+}

@@ -1,0 +1,85 @@
+internal import ArgumentParser
+internal import Client
+internal import Foundation
+internal import Rootless
+
+/// Which node a command talks to.
+struct ConnectionFlags: ParsableArguments {
+    @Option(
+        name: [.customLong("addr"), .customShort("H")],
+        help: ArgumentHelp(
+            "Node to connect to: unix:///PATH or tcp://HOST:PORT; a comma-separated list is tried in order "
+                + "(default: $PEERBUILD_HOST, $BUILDKIT_HOST or the local socket)",
+            valueName: "address"))
+    var address: String?
+
+    @Option(name: .customLong("tlscacert"), help: "Trust only node certificates signed by this CA")
+    var authority: String?
+
+    @Option(name: .customLong("tlscert"), help: "Path to the TLS client certificate")
+    var certificate: String?
+
+    @Option(name: .customLong("tlskey"), help: "Path to the TLS client key")
+    var key: String?
+
+    @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate (default: the host in --addr)")
+    var serverName: String?
+
+    /// What was asked for, and whether by the user rather than by default.
+    struct Choice: Hashable {
+        let addresses: [NodeAddress]
+        let isExplicit: Bool
+    }
+
+    /// Flag, then `PEERBUILD_HOST`, then `BUILDKIT_HOST`, then the sockets of the user's node and of this machine's.
+    func choice(environment: [String: String]) throws(NodeAddressError) -> Choice {
+        for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
+            guard let text, !text.isEmpty else { continue }
+            return Choice(addresses: try NodeAddress.list(text), isExplicit: true)
+        }
+        let own = UserDirectories.current.map { [NodeAddress.unix(path: $0.socket)] } ?? []
+        return Choice(addresses: own + [.standard], isExplicit: false)
+    }
+
+    var tls: NodeConnection.TLS? {
+        guard authority != nil || certificate != nil || key != nil else { return nil }
+        return NodeConnection.TLS(
+            authority: authority, certificate: certificate, key: key, serverName: serverName)
+    }
+
+    mutating func validate() throws {
+        if (certificate == nil) != (key == nil) {
+            throw ValidationError("--tlscert and --tlskey belong together: give both or none")
+        }
+    }
+
+    /// Runs `body` with a connection to the first node that answers.
+    func withNode<Result: Sendable>(
+        _ body: @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
+        let choice = try choice(environment: ProcessInfo.processInfo.environment)
+        return try await NodeConnection.with(anyOf: choice.addresses, tls: tls, body)
+    }
+
+    /// As `withNode`; with the default address and nobody there, a node in this process answers for earlier builds there.
+    func withAnyNode<Result: Sendable>(
+        _ body: @Sendable (NodeConnection) async throws -> Result
+    ) async throws -> Result {
+        do {
+            return try await withNode(body)
+        } catch let error as UnreachableError {
+            guard try !choice(environment: ProcessInfo.processInfo.environment).isExplicit, EmbeddedNode.hasState,
+                !error.failures.contains(where: \.isDenied)
+            else { throw error }
+        }
+        let embedded = try await EmbeddedNode.start()
+        do {
+            let result = try await NodeConnection.with(anyOf: [try NodeAddress(parsing: embedded.address)], body)
+            await embedded.stop()
+            return result
+        } catch {
+            await embedded.stop()
+            throw error
+        }
+    }
+}

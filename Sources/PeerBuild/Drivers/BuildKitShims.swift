@@ -1,0 +1,96 @@
+internal import ArgumentParser
+internal import Client
+internal import ControlAPI
+internal import Foundation
+
+/// What the executable does when a link named `buildkitd` or `buildctl` starts it.
+///
+/// The docker-container and kubernetes drivers of buildx need these two programs in a builder's image.
+enum BuildKitShims {
+    /// Runs the program that the first argument names; false if that is neither.
+    static func run(_ arguments: [String]) async throws -> Bool {
+        guard let name = arguments.first?.split(separator: "/").last, name == "buildkitd" || name == "buildctl"
+        else { return false }
+        let rest = Array(arguments.dropFirst())
+        if rest == ["--version"] || rest == ["-v"] {
+            // buildx wants four words, and takes the third.
+            let version = PeerBuildCommand.version
+            Terminal.printResult("\(name) peerbuild \(APIRelease.text(ofNode: version)) \(version)")
+        } else if name == "buildkitd" {
+            let flags = try BuildkitdArguments(rest)
+            try await NodeCommand.parseOrExit(flags.passed).run(as: flags)
+        } else {
+            do {
+                var command = try BuildctlCommand.parseAsRoot(rest)
+                if var command = command as? any AsyncParsableCommand {
+                    try await command.run()
+                } else {
+                    try command.run()
+                }
+            } catch let error where !(error is any UserFacing || error is UnreachableError) {
+                BuildctlCommand.exit(withError: error)
+            }
+        }
+        return true
+    }
+}
+
+/// The commands of `buildctl` that the drivers give.
+private struct BuildctlCommand: ParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "buildctl", abstract: "Provide the buildctl commands that the drivers of buildx need",
+        discussion: "To build, use `peerbuild build` or the real buildctl.",
+        subcommands: [Dial.self, Debug.self])
+
+    @OptionGroup var node: ConnectionFlags
+
+    /// The node that flag or environment name, else that of `buildkitd`, else that of `peerbuild node`.
+    private static func addresses(_ node: ConnectionFlags) throws -> [NodeAddress] {
+        let choice = try node.choice(environment: ProcessInfo.processInfo.environment)
+        return try (choice.isExplicit ? [] : NodeAddress.list(BuildkitdArguments.socket)) + choice.addresses
+    }
+
+    struct Dial: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "dial-stdio", abstract: "Proxy standard input and output to the node")
+        /// buildx runs the command as soon as the container has started, and does not run it again.
+        private static let startTimeout = Duration.seconds(30)
+
+        @OptionGroup var node: ConnectionFlags
+
+        func run() async throws {
+            guard case .unix(let path) = try await listeningAddress() else {
+                throw CallError("dial-stdio needs the node's Unix socket; name it with --addr unix:///PATH")
+            }
+            try await StdioProxy.run(to: path)
+        }
+
+        private func listeningAddress() async throws -> NodeAddress {
+            let (addresses, deadline) = (try BuildctlCommand.addresses(node), ContinuousClock.now + Self.startTimeout)
+            while true {
+                do { return try await NodeConnection.firstListening(addresses) } catch let error as UnreachableError {
+                    guard .now < deadline, !error.failures.contains(where: \.isDenied) else { throw error }
+                    try await Task.sleep(for: .milliseconds(100))
+                }
+            }
+        }
+    }
+
+    struct Debug: ParsableCommand {
+        static let configuration = CommandConfiguration(abstract: "Inspect the node", subcommands: [Workers.self])
+    }
+
+    struct Workers: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(abstract: "List workers; fails unless the node accepts builds")
+
+        @OptionGroup var node: ConnectionFlags
+
+        func run() async throws {
+            let workers = try await NodeConnection.with(anyOf: BuildctlCommand.addresses(node), tls: node.tls) {
+                try await $0.workers()
+            }
+            let rows = workers.map { [$0.id, $0.platforms.joined(separator: ",")] }
+            Terminal.printResult(TextTable.format(["ID", "PLATFORMS"], rows))
+        }
+    }
+}

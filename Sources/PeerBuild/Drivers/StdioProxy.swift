@@ -1,0 +1,63 @@
+internal import Client
+internal import Foundation
+internal import Glibc
+
+/// Carries bytes between standard input and output and a Unix socket.
+enum StdioProxy {
+    /// The capacity of a pipe.
+    private static let bufferBytes = 64 << 10
+
+    /// Returns when the node has closed the connection or nobody reads standard output; the end of input is passed on.
+    ///
+    /// The process has to end then: a thread may still wait for input. Throws `CallFailure` if it cannot connect.
+    static func run(to path: String) async throws {
+        let node = socket(AF_UNIX, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
+        var address = sockaddr_un()
+        address.sun_family = sa_family_t(AF_UNIX)
+        withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: path.utf8.prefix($0.count - 1)) }
+        let failure = withUnsafePointer(to: &address) { pointer in
+            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                node >= 0 && connect(node, $0, socklen_t(MemoryLayout<sockaddr_un>.size)) == 0 ? 0 : errno
+            }
+        }
+        guard failure == 0 else {
+            throw CallError("cannot connect to \(path): \(String(cString: strerror(failure)))")
+        }
+        Thread.detachNewThread {
+            copy(from: STDIN_FILENO, to: node)
+            shutdown(node, CInt(SHUT_WR))
+        }
+        await withCheckedContinuation { (done: CheckedContinuation<Void, Never>) in
+            Thread.detachNewThread {
+                copy(from: node, to: STDOUT_FILENO)
+                done.resume()
+            }
+        }
+    }
+
+    /// Copies until the source ends or one side fails.
+    private static func copy(from source: CInt, to target: CInt) {
+        let buffer = UnsafeMutableRawPointer.allocate(byteCount: bufferBytes, alignment: 1)
+        defer { buffer.deallocate() }
+        while let count = moved(source, when: POLLIN, { read(source, buffer, bufferBytes) }) {
+            var sent = 0
+            while sent < count {
+                guard let more = moved(target, when: POLLOUT, { write(target, buffer + sent, count - sent) }) else {
+                    return
+                }
+                sent += more
+            }
+        }
+    }
+
+    /// The bytes that a call has moved, nil at the end; waits for a descriptor that its owner has made non-blocking.
+    private static func moved(_ descriptor: CInt, when event: CInt, _ call: () -> Int) -> Int? {
+        while true {
+            let count = call()
+            if count > 0 { return count }
+            guard count < 0, errno == EINTR || errno == EAGAIN else { return nil }
+            var watched = pollfd(fd: descriptor, events: Int16(event), revents: 0)
+            poll(&watched, 1, -1)
+        }
+    }
+}

@@ -1,0 +1,53 @@
+internal import Foundation
+internal import Glibc
+internal import Logging
+
+/// What a node tells the service manager that has started it, as sd_notify(3) describes it.
+enum SystemdNotification {
+    /// Clients are served.
+    case ready
+    /// A drain of at most this time has begun, and the node stops after it.
+    case stopping(after: Duration)
+
+    /// Seconds that a node needs to stop after its drain, on a busy machine.
+    private static let stopSeconds: Int64 = 30
+
+    private var text: String {
+        switch self {
+        case .ready: "READY=1\n"
+        case .stopping(let drain):
+            "STOPPING=1\nSTATUS=draining\n"
+                + "EXTEND_TIMEOUT_USEC=\((drain.components.seconds + Self.stopSeconds) * 1_000_000)\n"
+        }
+    }
+
+    /// Sends it to `NOTIFY_SOCKET`, if that is set; a failure is a line in the log.
+    func send(logger: Logger) {
+        guard let name = ProcessInfo.processInfo.environment["NOTIFY_SOCKET"], !name.isEmpty else { return }
+        let failure = Self.send(text, to: name)
+        guard failure != 0 else { return }
+        logger.warning(
+            "the service manager at NOTIFY_SOCKET=\(name) hears nothing: \(String(cString: strerror(failure)))")
+    }
+
+    /// Gives 0 or the number of the error; a name that begins with `@` is an abstract one.
+    private static func send(_ text: String, to name: String) -> Int32 {
+        var address = sockaddr_un()
+        address.sun_family = sa_family_t(AF_UNIX)
+        let path = name.hasPrefix("@") ? [0] + Array(name.utf8.dropFirst()) : Array(name.utf8)
+        guard path.count < MemoryLayout.size(ofValue: address.sun_path) else { return ENAMETOOLONG }
+        withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: path) }
+        let descriptor = socket(AF_UNIX, CInt(SOCK_DGRAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
+        guard descriptor >= 0 else { return errno }
+        defer { close(descriptor) }
+        // The manager's queue may be full while the machine boots.
+        var patience = timeval(tv_sec: 5, tv_usec: 0)
+        setsockopt(descriptor, SOL_SOCKET, SO_SNDTIMEO, &patience, socklen_t(MemoryLayout<timeval>.size))
+        let length = socklen_t(MemoryLayout<sa_family_t>.size + path.count)
+        return withUnsafePointer(to: &address) { pointer in
+            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                sendto(descriptor, text, text.utf8.count, CInt(MSG_NOSIGNAL), $0, length) < 0 ? errno : 0
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+internal import ArgumentParser
+
+/// Words a command line that cannot be parsed: what is wrong with it, and what was probably meant.
+struct UsageHint {
+    /// Commands of other programs, and ours that do the same.
+    private static let synonyms = [
+        "ps": "status", "ls": "status", "info": "status", "nodes": "status", "members": "status", "run": "node",
+        "start": "node", "serve": "node", "daemon": "node", "join": "node", "logs": "attach", "stop": "leave",
+        "kill": "cancel", "df": "du", "gc": "prune", "buildx": "build",
+    ]
+
+    /// The command that the line names, as far as its words are commands, and the rest of the line.
+    private var command: any ParsableCommand.Type
+    private var path: String
+    private var rest: ArraySlice<String>
+
+    /// `arguments` are without the program's name.
+    init(_ arguments: [String], of root: any ParsableCommand.Type) {
+        (command, path) = (root, root.configuration.commandName ?? "")
+        rest = arguments.dropFirst(arguments.first == "help" ? 1 : 0)
+        while let word = rest.first, let next = subcommand(word) {
+            (command, path, rest) = (next, path + " " + (next.configuration.commandName ?? word), rest.dropFirst())
+        }
+    }
+
+    private func subcommand(_ word: String) -> (any ParsableCommand.Type)? {
+        command.configuration.subcommands.first {
+            $0.configuration.commandName == word || $0.configuration.aliases.contains(word)
+        }
+    }
+
+    /// Nil unless a word that is no command stands in the place of one.
+    var unknownCommand: String? {
+        let names = command.configuration.subcommands.compactMap { $0.configuration.commandName }
+        guard !names.isEmpty, let word = rest.first, !word.hasPrefix("-"), word != "help" else { return nil }
+        let meant = Self.synonyms[word].flatMap { names.contains($0) ? $0 : nil } ?? Self.nearest(to: word, in: names)
+        return "`\(word)` is no command of `\(path)`" + (meant.map { "; did you mean `\(path) \($0)`?" } ?? "")
+            + "\n`\(path) --help` lists the commands."
+    }
+
+    /// `message` is the parser's.
+    func text(for message: String) -> String {
+        unknownCommand ?? (improved(message) + "\n`\(path) --help` tells more.")
+    }
+
+    private func improved(_ message: String) -> String {
+        if let word = rest.first(where: { subcommand($0) != nil }) {
+            return "options follow the command: `\(path) \(word) \(rest.filter { $0 != word }.joined(separator: " "))`"
+        }
+        if message.hasPrefix("Missing expected argument '<context>'") {
+            return "the directory to build is missing; `\(path) .` builds the current one"
+        }
+        let help = command.helpMessage(columns: 200).split { !$0.isLetter && !$0.isNumber && $0 != "-" }
+        let options = help.filter { $0.hasPrefix("--") }.map(String.init)
+        // The parser takes `-tag` for `-t -a -g`, and names an option that nobody wrote.
+        for word in rest.map({ $0.prefix { $0 != "=" } }) where word.count > 2 && options.contains("-" + word) {
+            return "`\(word)` is no option; did you mean `-\(word)`?"
+        }
+        return message.prefix(1).lowercased() + message.dropFirst()
+    }
+
+    /// The name that a slip of the fingers or a short form most likely stands for.
+    private static func nearest(to word: String, in names: [String]) -> String? {
+        let word = word.lowercased()
+        if word.count > 1, let name = names.first(where: { $0.hasPrefix(word) }) { return name }
+        let distances = names.map { (distance(Array(word.utf8.prefix(64)), Array($0.utf8)), $0) }
+        return distances.filter { $0.0 <= ($0.1.count + 1) / 3 }.min { $0.0 < $1.0 }?.1
+    }
+
+    /// Letters to add, drop or replace, or pairs to swap, from one word to the other.
+    private static func distance(_ from: [UInt8], _ to: [UInt8]) -> Int {
+        var rows = [Array(0...to.count)]
+        for (row, letter) in from.enumerated() {
+            var next = [row + 1]
+            for (column, other) in to.enumerated() {
+                var cost = min(
+                    rows[row][column + 1] + 1, next[column] + 1, rows[row][column] + (letter == other ? 0 : 1))
+                if row > 0, column > 0, letter == to[column - 1], from[row - 1] == other {
+                    cost = min(cost, rows[row - 1][column - 1] + 1)
+                }
+                next.append(cost)
+            }
+            rows.append(next)
+        }
+        return rows[from.count][to.count]
+    }
+}

@@ -1,0 +1,89 @@
+internal import ClusterModel
+internal import Foundation
+internal import DashboardModel
+internal import OCI
+internal import Interfaces
+internal import Testing
+
+@Suite struct DashboardModelTests {
+    private func lines(_ table: ItemTable, since cursor: ItemTable.Cursor? = nil) -> [String] {
+        (table.changes(since: cursor)?.lines ?? []).map { String(decoding: $0, as: UTF8.self) }.sorted()
+    }
+
+    @Test(arguments: UInt64(0)..<8) func `a reader at any pace ends with the writer's lines`(seed: UInt64) {
+        var random = SplitMix64(seed: seed)
+        var (table, copy) = (ItemTable(number: 1), ItemTable(number: 2))
+        var cursor: ItemTable.Cursor?
+        var wholes = 0
+        for changes in [1, 0, 10, 300, 3 * ItemTable.changesMax, 7] {
+            for _ in 0..<changes {
+                let key = "k\(random.next() % 200)"
+                if random.next() % 4 == 0 {
+                    table.remove(key)
+                } else {
+                    table.set(Array("\(key)\t\(random.next())".utf8), for: key)
+                }
+            }
+            if let news = table.changes(since: cursor) {
+                if news.isReset { (copy, wholes) = (ItemTable(number: 2), wholes + 1) }
+                copy.merge(ArraySlice(news.lines.joined(separator: [10])), bytesAvailable: ItemTable.bytesMax)
+            }
+            cursor = table.cursor
+            #expect(lines(copy) == lines(table) && copy.bytes == table.bytes)
+        }
+        // Once at the beginning, once after it had fallen behind.
+        #expect(wholes == 2)
+    }
+
+    @Test func `a peer can neither speak for another node nor fill the memory`() {
+        var table = ItemTable(number: 1)
+        table.merge(ArraySlice("@ other whole\t{}\nno tab\na\t{}\rb\t{}\nc\t{}\nd\t{\"long\":1}\n".utf8), bytesAvailable: 10)
+        #expect(lines(table) == ["c\t{}"])
+        let many = (0..<ItemTable.linesMax + 9).map { "\($0)\t{}\n" }.joined()
+        table.merge(ArraySlice(many.utf8), bytesAvailable: ItemTable.bytesMax)
+        #expect(table.changes(since: nil)?.lines.count == ItemTable.linesMax)
+    }
+
+    @Test func `any text stays within one line of JSON`() throws {
+        var line = ItemLine("k")
+        line.add("name", "\"\\\n\r\t\u{0}</script>" + String(repeating: "ü", count: 1_000))
+        line.add("time", seconds: .nan)
+        let object = try JSONDecoder().decode([String: String].self, from: Data(line.bytes.dropFirst(2)))
+        #expect(object["name"]?.hasPrefix("\"\\\n   </script>üü") == true && object.count == 1)
+        #expect(line.bytes.count < 450 && !line.bytes.dropFirst(2).contains { $0 < 0x20 })
+    }
+
+    @Test func `a step's changes make one line each, and a build that is gone leaves none`() {
+        let progress = VertexProgress(digest: Digest.of([1]), inputs: [], name: "RUN make")
+        var timeline = BuildTimeline(
+            BuildTimeline.Summary(reference: "x", attributes: [:], imageNames: [], started: 0),
+            steps: [StepTimeline(progress, kind: .run, report: nil, activity: StepActivity())])
+        var (timelines, table) = (TimelineTracker(), ItemTable(number: 1))
+        timelines.show([timeline], in: &table)
+        let changes: [(state: String, change: (inout StepTimeline) -> Void)] = [
+            ("queued", { ($0.activity.build, $0.activity.queued) = ("x", 1) }), ("running", { $0.activity.ran = 2 }),
+            ("following", { $0.activity.build = "y" }),
+            ("failed", { ($0.progress.completed, $0.progress.error) = (3, "no") }),
+        ]
+        for (state, change) in changes {
+            let cursor = table.cursor
+            change(&timeline.steps[0])
+            timelines.show([timeline], in: &table)
+            #expect(lines(table, since: cursor).map { $0.contains("\"state\":\"\(state)\"") } == [true])
+        }
+        timelines.show([], in: &table)
+        #expect(table.bytes == 0)
+    }
+
+    @Test func `a week leaves one day of savings and the last pulls`() {
+        var (savings, pulls, counts) = (HourlySavings(), RecentPulls(), HourlySavings.Counts())
+        counts.saved = 3
+        for half in Int64(0)..<7 * 48 {
+            savings.add(counts, at: half * 1_800_000_000_000)
+            for part in Int64(0)..<2 { pulls.add(5, from: PeerID(rawValue: 1), at: half * 1_800_000_000_000 + part) }
+        }
+        #expect(savings.text == (143...167).map { "\($0) 0 0 6 0 0\n" }.joined())
+        #expect(HourlySavings(text: savings.text) == savings)
+        #expect(pulls.pulls.map(\.bytes) == Array(repeating: 10, count: RecentPulls.pullsMax))
+    }
+}
