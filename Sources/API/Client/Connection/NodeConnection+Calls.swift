@@ -1,4 +1,5 @@
 internal import GRPCCore
+internal import SwiftProtobuf
 internal import LLB
 package import Protos
 
