@@ -41,7 +41,7 @@ package actor SpanExporter {
 
     /// Tries once to send all that waits, within `flushLimit`; `run` has to be over.
     package func flush() async {
-        _ = try? await withTimeLimit(Self.flushLimit) { await self.sendAll(pauses: []) }
+        _ = try? await withTimeout(Self.flushLimit) { await self.sendAll(pauses: []) }
     }
 
     private func sendAll(pauses: [Duration]) async {
@@ -57,11 +57,11 @@ package actor SpanExporter {
                 guard !Task.isCancelled else { return }
                 warn(error)
                 if (error as? CollectorError)?.isFinal == true {
-                    queue.noteDropped(requests.removeFirst())
+                    queue.recordDropped(requests.removeFirst())
                 } else if let pause = pauses.popFirst() {
                     guard (try? await Task.sleep(for: pause)) != nil else { return }
                 } else {
-                    for request in requests { queue.noteDropped(request) }
+                    for request in requests { queue.recordDropped(request) }
                     requests = []
                 }
             }
@@ -90,7 +90,7 @@ struct CollectorError: Error, CustomStringConvertible {
 extension TraceSettings.Collector {
     /// Sends one `ExportTraceServiceRequest`, on a connection of its own: between builds a node keeps nothing open.
     func send(_ request: [UInt8]) async throws {
-        try await withTimeLimit(timeLimit, orThrow: CollectorError(description: "no answer within \(timeLimit)")) {
+        try await withTimeout(timeLimit, orThrow: CollectorError(description: "no answer within \(timeLimit)")) {
             if isGRPC { try await call(request) } else { try await post(request) }
         }
     }

@@ -15,7 +15,7 @@ extension TunneledSession {
         _ method: MethodDescriptor, _ request: Request, for what: String
     ) async throws -> Response {
         guard
-            let answer: Response = try await withTimeLimit(
+            let answer: Response = try await withTimeout(
                 Self.answerPatience, { try await self.call(method, request) })
         else { throw SessionError.late(what, seconds: Self.answerPatience.components.seconds) }
         return answer
@@ -165,7 +165,7 @@ extension TunneledSession {
         }
         let answer: Answer?
         do {
-            answer = try await withTimeLimit(Self.policyPatience) {
+            answer = try await withTimeout(Self.policyPatience) {
                 try await self.call(Service.Method.CheckPolicy.descriptor, question)
             }
         } catch {

@@ -22,7 +22,7 @@ extension Node {
     package var isJoining: Bool { joinDeadline.withLock { $0.map { .now < $0 } ?? false } }
 
     /// Counts since the start.
-    package var meters: Meters { executing.counters.meters }
+    package var meters: MetricCounters { executing.counters.meters }
 
     /// Counts since the start: corrupt items by kind, results revoked because of them, and bytes read by the scrub.
     package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
@@ -37,11 +37,11 @@ extension Node {
     /// Bytes of the file system of the root directory, and the size of the cache above which something is removed.
     package var diskSizes: (free: Int64, total: Int64, limit: Int64)? {
         guard let (free, total) = FileSystem.space(at: settings.root) else { return nil }
-        let ceiling = settings.disk.ceiling(on: total, share: total).bytesMax ?? total
+        let hardLimit = settings.disk.hardLimit(on: total, share: total).bytesMax ?? total
         let policies = settings.disk.policies(on: total).filter { $0.filters.isEmpty && $0.keepDuration == 0 }.map(
             \.bytesMax
         ).filter { $0 > 0 }
-        return (free, total, min(ceiling, policies.min() ?? total))
+        return (free, total, min(hardLimit, policies.min() ?? total))
     }
 
     /// Where a browser finds this node's HTTP port, such as `http://127.0.0.1:7980`; nil when the node serves none.
@@ -67,7 +67,7 @@ extension Node: DashboardSource {
         var snapshot = NodeSnapshot()
         snapshot.disk = FileSystem.space(at: root.path)
         snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
-        snapshot.drain = door.refusal == nil ? nil : server.drains.own.lastWords
+        snapshot.drain = door.refusal == nil ? nil : server.drains.own.lastProgress
         snapshot.warnings = await peers.cluster.warnings
         if let lack = executing.fitness.lack { snapshot.warnings.insert("gets no steps: \(lack)", at: 0) }
         return snapshot
