@@ -44,7 +44,7 @@ struct PeerServer: Sendable {
     let times: StepTimes
     let scheduler: SchedulerShell
     let history: HistoryServer
-    let live: LiveNode
+    let live: DashboardService
     let doctor: Doctor
     let logger: Logger
     private let spans: SpanQueue?
@@ -52,8 +52,8 @@ struct PeerServer: Sendable {
     private(set) var services = PeerServiceRegistry()
 
     init(
-        stores: NodeStores, peers: PeerParts, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
-        live: LiveNode, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
+        stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator, history: HistoryServer,
+        live: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
     ) {
         (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         stalls = peers.stalls

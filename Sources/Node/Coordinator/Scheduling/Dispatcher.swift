@@ -107,10 +107,10 @@ package struct Dispatcher: Sendable {
     }
 
     func run(_ work: Work, placed: @Sendable (PeerID) async -> Void) async -> Outcome {
-        var trail = StepTrail()
-        (trail.build, trail.key, trail.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
-        trail.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
-        work.feed.changeTrail { $0 = trail }
+        var activity = StepActivity()
+        (activity.build, activity.key, activity.queued) = (work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds)
+        activity.expectedSeconds = await placer.expectedSeconds(of: work.vertex.name)
+        work.feed.updateActivity { $0 = activity }
         do { return try await gate.passing(work) { await dispatch(work, placed: placed) } } catch {
             return .failed(VertexFailure("\(error)"))
         }
@@ -313,7 +313,7 @@ package struct Dispatcher: Sendable {
         let feed = work.feed
         return StepRequest.Observer(
             started: {
-                feed.changeTrail { $0.ran = clock.unixNanoseconds }
+                feed.updateActivity { $0.ran = clock.unixNanoseconds }
                 feed.begin()
             }, log: { feed.log($0, $1) },
             progress: { [crashes = work.crashes, key = work.assignment.key] status in
