@@ -1,3 +1,4 @@
+internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
 internal import Protos
@@ -8,7 +9,7 @@ struct WhyCommand: AsyncParsableCommand {
         commandName: "why", abstract: "Show the cause of a cache miss",
         discussion: "Works on any node, for all finished builds of the cluster.")
 
-    @OptionGroup var node: NodeOptions
+    @OptionGroup var node: ConnectionFlags
     @Option(help: "Reference of the build (default: the last build with a matching step)") var build: String?
     @Option(help: "Reference of the build to compare with (default: the last similar build)") var against: String?
     @Option(help: "Format the output") var format = OutputFormat.table
@@ -22,7 +23,7 @@ struct WhyCommand: AsyncParsableCommand {
         }
         let response = try await node.withAnyNode(ask)
         switch format {
-        case .json: Terminal.printResult(try response.jsonText())
+        case .json: Terminal.printResult(try response.jsonString())
         case .table: Terminal.printResult(Self.text(response, columns: Terminal.resultColumns))
         }
     }

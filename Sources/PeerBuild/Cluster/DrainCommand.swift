@@ -10,8 +10,8 @@ struct DrainCommand: AsyncParsableCommand {
         commandName: "drain", abstract: "Let a node finish its work and replicate its cache to other nodes",
         discussion: "The node accepts no new steps or builds until it is uncordoned or restarted.")
 
-    @OptionGroup var options: NodeOptions
-    @OptionGroup var drain: DrainOptions
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var drain: DrainFlags
     @Argument(help: "Name or ID of the node") var node: String
 
     func validate() throws {
@@ -20,16 +20,15 @@ struct DrainCommand: AsyncParsableCommand {
 
     func run() async throws {
         let last = try await options.withNode { [drain, node] in try await drain.run(node, over: $0) }
-        guard let last else { throw CallFailure("the node is too old to wait for a drain; `peerbuild cordon` works") }
         guard last.complete else {
-            throw CallFailure("\(last.text); it stays out of service, and you can drain it again")
+            throw CallError("\(last.text); it stays out of service, and you can drain it again")
         }
         Terminal.printResult(last.text)
     }
 }
 
 /// How long a command waits for a drain.
-struct DrainOptions: ParsableArguments {
+struct DrainFlags: ParsableArguments {
     @Option(help: "Maximum time to wait, such as 10m (default: the node's --drain-timeout)") var timeout: DurationArgument?
 
     func validate() throws {
@@ -38,7 +37,7 @@ struct DrainOptions: ParsableArguments {
     }
 
     /// Shows what the node says whenever that changes, and returns its last word; nil if the node is too old.
-    func run(_ node: String?, over connection: NodeConnection) async throws -> Peerbuild_V1_DrainProgress? {
+    func run(_ node: String?, over connection: NodeConnection) async throws -> Peerbuild_V1_DrainProgress {
         let shown = Mutex("")
         return try await connection.drainFully(
             node: node, milliseconds: timeout.map { UInt32(clamping: $0.nanoseconds / 1_000_000) }

@@ -9,13 +9,12 @@ struct LeaveCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it")
 
-    @OptionGroup var options: NodeOptions
-    @OptionGroup var drain: DrainOptions
+    @OptionGroup var options: ConnectionFlags
+    @OptionGroup var drain: DrainFlags
 
     func run() async throws {
         try await options.withNode { [drain] connection in
-            let last = try await drain.run(nil, over: connection)
-            Terminal.printError(last?.text ?? "the node is too old to drain; it leaves at once")
+            Terminal.printError(try await drain.run(nil, over: connection).text)
             try await connection.leave()
         }
     }

@@ -1,6 +1,7 @@
 internal import CacheMap
 internal import ClusterModel
 internal import GarbageCollection
+internal import Scheduler
 internal import Solver
 
 /// A node's way out of the cluster: it stands in for `NodeDrain`, `Replicator` and `ReplicaReceiver`, and stops the node at its end.

@@ -1,4 +1,5 @@
 internal import Synchronization
+package import Tasks
 
 /// The progress of one item within a step, such as a blob download or a wait.
 package struct ProgressStatus: Hashable, Sendable {
@@ -33,12 +34,12 @@ package enum WaitNotice {
 
     /// Runs `body`, which calls its argument once the wait is over; the end of `body` is the latest end of the wait.
     package static func during<Value: Sendable>(
-        _ reason: String, _ progress: @escaping OperationContext.Progress,
+        _ reason: String, _ progress: @escaping OperationContext.Progress, clock: any NodeClock = SystemClock(),
         _ body: (_ isOver: @escaping @Sendable () -> Void) async throws -> Value
     ) async throws -> Value {
         let line = Line(reason: reason, progress: progress)
         // Cancelled with the end of this scope.
-        async let _: Void = line.showLater()
+        async let _: Void = line.showLater(on: clock)
         defer { line.end() }
         return try await body { line.end() }
     }
@@ -58,8 +59,8 @@ package enum WaitNotice {
             self.progress = progress
         }
 
-        func showLater() async {
-            guard (try? await Task.sleep(for: WaitNotice.delay)) != nil else { return }
+        func showLater(on clock: any NodeClock) async {
+            guard (try? await clock.sleep(for: WaitNotice.delay)) != nil else { return }
             state.withLock { state in
                 guard state == .hidden else { return }
                 state = .shown

@@ -15,7 +15,7 @@ package import Telemetry
 /// Finds the record of a cache key: in this node's store, else with a peer whose digest has the key.
 ///
 /// A hit in a peer's Bloom digest is a hint; only the peer's own answer counts (DESIGN promise P6).
-package final class RecordIndex: Sendable {
+package final class RecordIndex: RecordProvider {
     /// What a peer is told of stays so long: time to decide, to open a stream, and for the first request.
     package static let leaseTTL = Duration.seconds(30)
 
@@ -157,11 +157,6 @@ package final class RecordIndex: Sendable {
     private static let origin = ContinuousClock.now
     private static var now: MonotonicInstant {
         MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds)
-    }
-
-    /// Whether all layers of a tree are on this node.
-    package func holds(_ chain: LayerChain) -> Bool {
-        chain.layers.allSatisfy { snapshots.contains($0.id) }
     }
 
     /// The record here or at a peer, also one that is newer than the peer's digest here if it `asksAll`.

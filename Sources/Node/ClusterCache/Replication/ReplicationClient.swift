@@ -31,7 +31,7 @@ package struct ReplicationClient: Sendable {
     package static func checkpoint(
         _ keys: [CacheKey], of build: Digest, bytesMax: Int64, from store: RecordStore, dialer: any PeerDialer
     ) async -> Bool {
-        let offers = keys.compactMap { key -> Peerbuild_Peer_V1_CopyOffer? in
+        let offers = keys.compactMap { key -> Peerbuild_Peer_V1_ReplicaOffer? in
             guard let record = try? store.record(for: key), let aliases = try? store.aliasesWithReads(of: key) else {
                 return nil
             }
@@ -56,7 +56,7 @@ package struct ReplicationClient: Sendable {
     /// A record as it is offered.
     static func offer(
         _ record: CacheRecord, aliases: [(alias: CacheKey, reads: Lineage)]
-    ) -> Peerbuild_Peer_V1_CopyOffer {
+    ) -> Peerbuild_Peer_V1_ReplicaOffer {
         // The offer has to fit into one message. An alias that is left out costs the taker's builds a content digest.
         var runs = 0
         let aliases = aliases.prefix(ReplicaReceiver.aliasesMax).prefix {
@@ -79,11 +79,11 @@ package struct ReplicationClient: Sendable {
     ///
     /// - Throws: when the node takes nothing more: it drains, is full or does not answer.
     func replicate(
-        _ offers: [Peerbuild_Peer_V1_CopyOffer], onResponse: @Sendable (Int, Peerbuild_Peer_V1_CopyAnswer) async -> Void
+        _ offers: [Peerbuild_Peer_V1_ReplicaOffer], onResponse: @Sendable (Int, Peerbuild_Peer_V1_ReplicaResponse) async -> Void
     ) async throws {
         try await dialer.withStream(.copies, to: target) { stream in
-            func response(within timeout: Duration) async throws -> Peerbuild_Peer_V1_CopyAnswer {
-                let response = try await stream.receive(Peerbuild_Peer_V1_CopyAnswer.self, timeout: timeout)
+            func response(within timeout: Duration) async throws -> Peerbuild_Peer_V1_ReplicaResponse {
+                let response = try await stream.receive(Peerbuild_Peer_V1_ReplicaResponse.self, timeout: timeout)
                 guard !response.draining else { throw Refused(description: "it is draining") }
                 return response
             }
