@@ -190,7 +190,7 @@ package actor SchedulerShell {
         guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
-        var step = SlotRequest(build: BuildID(request.group), priority: BuildPriority(code: request.priority))
+        var step = SlotRequest(build: BuildID(request.build), priority: BuildPriority(code: request.priority))
         if request.hasOutlook { step.outlook = PeerMessage.outlook(request.outlook) }
         let offer = await ownOffer(try request.layers.map(PeerMessage.layer), primary: Int(request.primary), step: step)
         var response = Peerbuild_Peer_V1_OfferResponse()
