@@ -1,13 +1,13 @@
 package import OCI
 
 extension ImageIndex {
-    /// Nested indexes that are read for one image; each is a request.
+    /// The maximum number of nested indexes to read for one image; each needs a request.
     private static let nestedMax = 32
 
-    /// The index with nested indexes replaced by their entries, until the best entry for `platform` is not an index.
+    /// Replaces nested indexes with their entries until the best match for `platform` is not an index.
     ///
-    /// Entries without a platform inherit that of their index. `read` loads a nested index. After too many, the best entry
-    /// is still an index.
+    /// Entries without a platform inherit that of their index. `read` loads a nested index. If the limit is reached,
+    /// the best match is still an index.
     package func flattened(
         for platform: Platform, read: (Descriptor) async throws -> ImageIndex
     ) async rethrows -> ImageIndex {

@@ -2,7 +2,9 @@ package import HTTP
 package import Logging
 package import OCI
 
-/// Speaks the OCI distribution protocol with any number of registries; one for a whole node.
+/// A client of the OCI distribution API for any number of registries.
+///
+/// A node has one.
 package final class RegistryClient: Sendable {
     private let configuration: RegistryConfiguration
     private let client: HTTPClient
@@ -17,11 +19,10 @@ package final class RegistryClient: Sendable {
     /// The node's timeouts and retries, which remote caches and downloads share.
     package var limits: HTTPLimits { configuration.limits }
 
-    /// Access to the repository of `reference` as the owner of `credentials`.
+    /// Opens the repository of `reference` with a client's credentials.
     ///
-    /// Tokens are kept in the access and nowhere else. `isInsecure` allows HTTP and unverified TLS for this access
-    /// (the exporter attribute `registry.insecure`). `waiting` is told when the registry keeps a request waiting, and
-    /// when that is over.
+    /// Tokens are stored only in the returned object. `isInsecure` allows HTTP and unverified TLS (the exporter
+    /// attribute `registry.insecure`). `waiting` is called when a request starts and stops waiting for a slow registry.
     package func repository(
         of reference: Reference, credentials: any CredentialSource, isInsecure: Bool = false,
         waiting: (@Sendable (_ text: String, _ isOver: Bool) -> Void)? = nil
@@ -37,6 +38,6 @@ package final class RegistryClient: Sendable {
             authorizer: Authorizer(credentials: credentials, transport: transport), logger: logger)
     }
 
-    /// Closes all connections; nothing may be asked afterwards.
+    /// Closes all connections; the client must not be used afterwards.
     package func shutdown() { client.shutdown() }
 }

@@ -1,4 +1,4 @@
-/// Where a repository is reached: one base address, of the registry itself or of a mirror.
+/// The base URL and settings of a registry or one of its mirrors.
 struct RegistryEndpoint: Sendable, Hashable {
     enum Scheme {
         case https
@@ -7,27 +7,27 @@ struct RegistryEndpoint: Sendable, Hashable {
         case httpsOrHTTP
     }
 
-    /// Host and port that connections go to.
+    /// The host and port to connect to.
     var host: String
-    /// Path of a mirror between `/v2/` and the repository; empty or `a/b`.
+    /// A mirror's path between `/v2/` and the repository; empty or `a/b`.
     var pathPrefix: String
     var scheme: Scheme
-    /// The host whose content a mirror is asked for; nil for the registry itself.
+    /// The registry host that this endpoint mirrors; nil for the registry itself.
     var mirrors: String?
     var settings: RegistryHostConfiguration
 
-    /// Docker Hub's API lives at another host than its references name.
+    /// The host of Docker Hub's API, which differs from `docker.io` in references.
     private static let hubHost = "registry-1.docker.io"
 
     /// Scheme, host and port.
     var origin: String { (scheme == .http ? "http://" : "https://") + host }
 
-    /// Whether credentials may go to `url`: without TLS only on loopback, or if this endpoint is not secure anyway.
+    /// Whether credentials may be sent to `url`: over TLS, to loopback, or if this endpoint is insecure anyway.
     func maySendCredentials(to url: String) -> Bool {
         url.hasPrefix("https://") || scheme != .https || settings.insecure || RegistryClient.isLoopback(url)
     }
 
-    /// The endpoint of a host that a redirect or an upload location names; without settings of its own it inherits these.
+    /// Returns the endpoint for a redirect or upload location; a host without its own settings inherits these.
     func redirected(to other: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
         guard other != host.lowercased() else { return self }
         guard configuration.hosts[other] == nil else { return .registry(other, in: configuration) }
@@ -35,7 +35,7 @@ struct RegistryEndpoint: Sendable, Hashable {
             host: other, pathPrefix: "", scheme: scheme == .https ? .https : .http, mirrors: nil, settings: settings)
     }
 
-    /// The address of `path` (such as `manifests/latest`) of a repository.
+    /// Returns the URL of a repository's `path`, such as `manifests/latest`.
     func url(repository: String, path: String) -> String {
         let prefix = pathPrefix.isEmpty ? "" : pathPrefix + "/"
         let query = mirrors.map { (path.contains("?") ? "&" : "?") + "ns=" + $0 } ?? ""
@@ -47,7 +47,7 @@ struct RegistryEndpoint: Sendable, Hashable {
         pathPrefix.isEmpty ? repository : pathPrefix + "/" + repository
     }
 
-    /// The registry that `host` of a reference means.
+    /// Returns the registry endpoint for the host of a reference.
     static func registry(_ host: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
         let settings = configuration.hosts[host] ?? RegistryHostConfiguration()
         let allowsHTTP = settings.http ?? isLoopback(host)

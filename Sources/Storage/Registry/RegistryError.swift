@@ -1,37 +1,37 @@
 internal import HTTP
 
-/// Why a registry did not do what was asked, in one line with the way out.
+/// A registry error, described in one line with its remedy.
 package struct RegistryError: Error, Sendable, CustomStringConvertible {
-    /// What went wrong, as far as callers decide by it.
+    /// The categories that callers distinguish.
     package enum Kind: Sendable, Hashable {
         /// The registry has no such repository, tag or blob.
         case notFound
-        /// It wants a login, or a better one (401).
+        /// Credentials are missing or invalid (401).
         case unauthorized
-        /// It knows who asks and refuses (403).
+        /// The account lacks permission (403).
         case denied
-        /// No connection, or it broke.
+        /// The connection failed or broke.
         case unreachable
-        /// It accepted the connection, and then said nothing for as long as is allowed.
+        /// The registry accepted the connection but did not respond in time.
         case timedOut
-        /// TLS could not be agreed on.
+        /// The TLS handshake failed.
         case tls
-        /// Its answer broke the protocol or its bytes do not match their digest.
+        /// The response violates the protocol, or its content does not match its digest.
         case invalid
-        /// It failed itself (429, 5xx), or refused for another reason.
+        /// The registry is overloaded or failing (429, 5xx), or rejected the request for another reason.
         case refused
     }
 
     package var kind: Kind
-    /// The image or blob that was asked for.
+    /// The requested image or blob.
     package var subject: String
     package var host: String
     package var status: Int?
-    /// The registry's own words, or what broke.
+    /// The registry's message, or the connection error.
     package var detail: String
-    /// Why mirrors that were asked before did not do it either, each with its host.
+    /// The errors of the mirrors that were tried first, each with its host.
     package var mirrorErrors: [String] = []
-    /// Why the request may succeed later; nil when it would fail again.
+    /// The reason to retry; nil if a retry would fail again.
     var cause: RetryReason?
 
     package init(_ kind: Kind, subject: String, host: String, status: Int? = nil, detail: String = "") {
@@ -42,7 +42,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         self.detail = detail
     }
 
-    /// Whether the same request may work a little later.
+    /// Whether the same request may succeed later.
     package var isTransient: Bool {
         switch kind {
         case .unreachable, .timedOut: true
@@ -53,7 +53,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
 
     package var description: String { "\(subject): \(reason)" }
 
-    /// The description without what was asked for, for callers that name it themselves.
+    /// The description without the subject, for callers that name it themselves.
     package var reason: String { ownReason + mirrorErrors.map { "; its mirror: " + $0 }.joined() }
 
     private var ownReason: String {

@@ -1,18 +1,18 @@
 package import HTTP
 
-/// What an operator says about one registry host (`[registry."HOST"]` of buildkitd.toml).
+/// The configuration of one registry host (`[registry."HOST"]` in buildkitd.toml).
 package struct RegistryHostConfiguration: Sendable, Hashable {
-    /// Speak HTTP without TLS; nil allows that only for this machine's own addresses.
+    /// Whether to use plain HTTP; nil allows it only for loopback addresses.
     ///
     /// Together with `insecure`, TLS is tried first.
     package var http: Bool?
-    /// Accept any TLS certificate.
+    /// Whether to accept any TLS certificate.
     package var insecure: Bool
-    /// Hosts that are asked before the registry itself when pulling; `host[:port][/path]`, optionally with a scheme.
+    /// The mirrors to try before the registry when pulling: `host[:port][/path]`, optionally with a scheme.
     package var mirrors: [String]
     /// Paths of PEM files with certificate authorities, in addition to the system's.
     package var ca: [String]
-    /// Certificates to show to a registry that asks for one.
+    /// The client certificates for a registry that requests one.
     package var keyPairs: [KeyPair]
     /// Directories in the layout of Docker's `certs.d`: authorities in `*.crt`, key pairs in `*.cert` and `*.key`.
     package var tlsDirectories: [String] = []
@@ -39,9 +39,9 @@ package struct RegistryHostConfiguration: Sendable, Hashable {
     }
 }
 
-/// How registries are spoken to: per host settings and the limits of every request.
+/// The settings of all registry hosts, and the limits of every request.
 package struct RegistryConfiguration: Sendable {
-    /// By host as it stands in references, such as `docker.io` or `registry.local:5000`.
+    /// The settings by host as it appears in references, such as `docker.io` or `registry.local:5000`.
     package var hosts: [String: RegistryHostConfiguration]
     /// Timeouts and retries.
     package var limits: HTTPLimits

@@ -1,16 +1,16 @@
 internal import Foundation
 
-/// The little of URLs that the registry protocol needs.
+/// URL helpers for the registry protocol.
 enum RegistryURL {
     private static let unreserved = CharacterSet(
         charactersIn: "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
 
-    /// `text` with everything escaped that is not unreserved (RFC 3986 §2.3).
+    /// Percent-encodes all but the unreserved characters (RFC 3986 §2.3).
     static func queryEscaped(_ text: String) -> String {
         text.addingPercentEncoding(withAllowedCharacters: unreserved) ?? text
     }
 
-    /// A `Location` header as an absolute address: absolute already, or relative to `origin`.
+    /// Resolves a `Location` header against `origin`, unless it is absolute.
     static func absolute(_ location: String, origin: String) -> String {
         if location.hasPrefix("http://") || location.hasPrefix("https://") { return location }
         return location.hasPrefix("/") ? origin + location : origin + "/" + location

@@ -3,11 +3,11 @@ internal import Logging
 package import OCI
 internal import Synchronization
 
-/// The bytes of a blob that were given so far are wrong, and somebody else may have the right ones.
+/// Signals that the bytes received so far are corrupt, and that another source may have the blob.
 ///
-/// Read the blob anew from its first byte. This comes at most once for each place that has the blob.
+/// The caller must restart the download from the first byte. It is thrown at most once per source.
 package struct BlobRestart: Error, CustomStringConvertible {
-    /// Who gave the wrong bytes, and what they were.
+    /// The source of the corrupt bytes, and the mismatch.
     package let cause: RegistryError
 
     package init(cause: RegistryError) { self.cause = cause }
@@ -16,12 +16,12 @@ package struct BlobRestart: Error, CustomStringConvertible {
 }
 
 extension Repository {
-    /// Reads a blob in pieces, in order, each byte once; the digest is verified before this returns.
+    /// Streams a blob in order and verifies its digest before returning.
     ///
-    /// A connection that breaks is opened again at the byte where it broke. Nothing that `piece` was given may be used
-    /// before this returns.
+    /// A broken connection is resumed at the same offset. The bytes passed to `piece` must not be trusted until the
+    /// call returns.
     ///
-    /// - Throws: `BlobRestart` when a mirror gave wrong bytes: it is not asked for this blob again.
+    /// - Throws: `BlobRestart` if a mirror sent corrupt bytes; that mirror is then skipped for this blob.
     package func download(
         _ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
     ) async throws {
@@ -35,11 +35,11 @@ extension Repository {
         }
     }
 
-    /// Addresses of one blob that are tried.
+    /// The maximum number of a foreign layer's URLs to try.
     private static let urlsMax = 4
 
-    /// Reads a blob that the registry may not distribute from where its descriptor says (OCI image-spec,
-    /// "Descriptors"), without any login.
+    /// Downloads a non-distributable blob from the URLs in its descriptor, without credentials (OCI image-spec,
+    /// "Descriptors").
     private func downloadFromURLs(
         _ descriptor: Descriptor, into transfer: BlobTransfer, instead error: RegistryError
     ) async throws {
@@ -91,7 +91,7 @@ extension Repository {
         }
     }
 
-    /// Takes what is missing of a blob from the answer to `ask`.
+    /// Receives the rest of a blob from the response to `send`.
     private func receive(
         _ descriptor: Descriptor, into transfer: BlobTransfer, from source: BlobTransfer.Source,
         _ send: (_ subject: String, _ headers: [(String, String)]) async throws -> HTTPResponse
@@ -129,9 +129,10 @@ extension Repository {
         }
     }
 
-    /// Notes who gave wrong bytes, so that he is not asked for them again.
+    /// Excludes the source of corrupt bytes from further attempts.
     ///
-    /// Of several that gave parts, the first is passed over: if another one is at fault, he gives all of it next.
+    /// If several sources sent parts, the first is excluded. If another one was at fault, it sends the whole blob next
+    /// and is then identified.
     private func excludeSource(
         _ mismatch: BlobTransfer.ContentMismatch, subject: String, last: BlobTransfer.Source
     ) -> any Error {
@@ -149,26 +150,26 @@ extension Repository {
     }
 }
 
-/// The state of one download over all its tries.
+/// The state of one download across all attempts.
 private actor BlobTransfer {
-    /// A place that has the blob.
+    /// A URL that serves the blob.
     struct Source: Equatable {
         var url: String
         /// For messages.
         var host: String
-        /// Whether nobody is asked after it.
+        /// Whether no other source is tried after this one.
         var isLast: Bool
     }
 
-    /// The receiver of the bytes failed, which is no fault of the registry.
+    /// An error of the receiver rather than the registry.
     struct ReceiverFailure: Error {
         var cause: any Error
     }
 
-    /// What came is not the blob.
+    /// The received bytes do not match the descriptor.
     struct ContentMismatch: Error {
         var what: String
-        /// Who gave bytes, in order.
+        /// The sources that sent bytes, in order.
         var sources: [Source]
     }
 
@@ -184,7 +185,7 @@ private actor BlobTransfer {
         self.piece = piece
     }
 
-    /// What is taken from now on comes from there.
+    /// Sets the source of the bytes that follow.
     func begin(_ source: Source) { self.source = source }
 
     func append(_ bytes: [UInt8]) async throws {

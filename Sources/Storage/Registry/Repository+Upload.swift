@@ -2,18 +2,18 @@ internal import HTTP
 package import OCI
 
 extension Repository {
-    /// How a blob came to be in the registry.
+    /// The result of an upload.
     package enum UploadOutcome: Sendable, Hashable {
         case alreadyExists
-        /// Linked from another repository of the same registry, without bytes.
+        /// Mounted from another repository of the same registry, without a transfer.
         case mounted
         case uploaded
     }
 
-    /// Puts a blob into the registry unless it is there, or can be mounted from one of `mountSources`.
+    /// Uploads a blob unless it already exists or can be mounted from one of `mountSources`.
     ///
-    /// `mountSources` are repositories of the same registry. `source` is asked for only when bytes have to be sent.
-    /// `progress` is told the bytes sent so far.
+    /// `mountSources` are repositories of the same registry. `source` is called only if bytes must be sent. `progress`
+    /// receives the number of bytes sent so far.
     @discardableResult
     package func upload(
         _ descriptor: Descriptor, mountSources: [String] = [],
@@ -51,7 +51,7 @@ extension Repository {
         try await send("POST", "blobs/uploads/" + query, endpoint: pushEndpoint, scopes: scopes, subject: subject)
     }
 
-    /// Runs an optional request; nil when the account lacks the permission, as one that may push but not pull does.
+    /// Runs an optional request; returns nil if the account lacks permission, such as one that may push but not pull.
     private func unlessDenied<Value>(_ body: () async throws -> Value) async throws -> Value? {
         do {
             return try await body()
@@ -60,9 +60,10 @@ extension Repository {
         }
     }
 
-    /// Puts a manifest or index under `name`: a tag, or its digest.
+    /// Pushes a manifest or index under `name`, which is a tag or its digest.
     ///
-    /// Nothing is written if the name has this manifest already: a registry with immutable tags would refuse that.
+    /// Nothing is written if the name already has this manifest, because a registry with immutable tags would reject
+    /// that.
     package func putManifest(_ bytes: [UInt8], mediaType: String, as name: String) async throws {
         let subject = name.hasPrefix("sha256:") ? reference.name + "@" + name : reference.name + ":" + name
         let endpoint = pushEndpoint
@@ -87,7 +88,7 @@ extension Repository {
         }
     }
 
-    /// Whether the registry itself has the blob, whatever its mirrors have.
+    /// Whether the registry itself has the blob; mirrors are not queried.
     package func has(_ digest: Digest) async throws -> Bool {
         try await retrying { [self] in try await has(digest, subject: reference.name + "@" + digest.description) }
     }
@@ -104,7 +105,7 @@ extension Repository {
         }
     }
 
-    /// Sends the bytes in one piece (distribution-spec, "Pushing a blob monolithically", POST then PUT).
+    /// Sends the blob in one request (distribution-spec, "Pushing a blob monolithically", POST then PUT).
     private func put(
         _ descriptor: Descriptor, _ source: BlobSource, at location: String, subject: String,
         progress: @escaping @Sendable (Int64) -> Void
@@ -126,11 +127,11 @@ extension Repository {
     }
 }
 
-/// A blob that can be read from any place, as often as a transfer is tried.
+/// A blob with random access, so that an upload can be retried.
 package struct BlobSource: Sendable {
     /// Length in bytes.
     package var size: Int64
-    /// Reads at most `count` bytes at `offset`; fewer than one byte only at the end.
+    /// Reads up to `count` bytes at `offset`; the result is empty only at the end.
     package var read: @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]
 
     package init(size: Int64, read: @escaping @Sendable (_ offset: Int64, _ count: Int) throws -> [UInt8]) {

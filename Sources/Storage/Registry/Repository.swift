@@ -4,11 +4,11 @@ internal import Logging
 package import OCI
 internal import Synchronization
 
-/// One repository of a registry, as one user may use it.
+/// One repository of a registry, accessed with one user's credentials.
 package final class Repository: Sendable {
-    /// Largest manifest that is read; what registries have to accept at least (distribution-spec, "Pushing Manifests").
+    /// The maximum manifest size; registries must accept at least this much (distribution-spec, "Pushing Manifests").
     package static let manifestBytesMax = 4 << 20
-    /// Largest image configuration that is read.
+    /// The maximum size of an image config.
     package static let configBytesMax = 8 << 20
 
     package let reference: Reference
@@ -17,7 +17,7 @@ package final class Repository: Sendable {
     let authorizer: Authorizer
     let pullEndpoints: [RegistryEndpoint]
     let pushEndpoint: RegistryEndpoint
-    /// What was wrong with a blob at an address, by the address: at most one for each blob and mirror.
+    /// The errors of mirrors that sent a corrupt blob, by URL.
     let corruptBlobs = Mutex<[String: RegistryError]>([:])
     let logger: Logger
 
@@ -34,7 +34,7 @@ package final class Repository: Sendable {
         pushEndpoint = RegistryEndpoint.registry(reference.host, in: configuration)
     }
 
-    /// What the reference's tag or digest is now: one round trip, no body.
+    /// Resolves the reference's tag or digest, normally with a single HEAD request.
     package func resolve() async throws -> Descriptor {
         let subject = reference.description
         return try await withPullEndpoints { [self] endpoint in
@@ -57,7 +57,7 @@ package final class Repository: Sendable {
         }
     }
 
-    /// The manifest or index with that digest, verified.
+    /// Fetches and verifies the manifest or index with this digest.
     package func manifest(_ digest: Digest) async throws -> (descriptor: Descriptor, bytes: [UInt8]) {
         try await withPullEndpoints { [self] endpoint in
             try await manifest(digest.description, expecting: digest, at: endpoint)
@@ -81,7 +81,7 @@ package final class Repository: Sendable {
         return (Descriptor(mediaType: type, digest: actual, size: Int64(bytes.count)), bytes)
     }
 
-    /// What the registry says of a blob: one round trip, no body.
+    /// Returns a blob's descriptor from a HEAD request.
     package func blob(_ digest: Digest) async throws -> Descriptor {
         let subject = reference.name + "@" + digest.description
         return try await withPullEndpoints { [self] endpoint in
@@ -96,7 +96,7 @@ package final class Repository: Sendable {
         }
     }
 
-    /// A small blob whole, verified; throws when it is longer than `bytesMax`.
+    /// Fetches and verifies a small blob; throws if it exceeds `bytesMax`.
     package func readBlob(_ descriptor: Descriptor, bytesMax: Int = configBytesMax) async throws -> [UInt8] {
         let subject = reference.name + "@" + descriptor.digest.description
         return try await withPullEndpoints { [self] endpoint in
@@ -113,12 +113,12 @@ package final class Repository: Sendable {
         }
     }
 
-    /// The hosts that are asked for it: mirrors, then the registry itself.
+    /// The hosts to pull from: mirrors, then the registry itself.
     package var hosts: [String] { pullEndpoints.map(\.host) }
 
-    // MARK: Asking
+    // MARK: Requests
 
-    /// Every media type that a manifest may have, in order of preference.
+    /// The accepted manifest media types, in order of preference.
     static let manifestTypes = [
         MediaType.ociIndex, MediaType.dockerIndex, MediaType.ociManifest, MediaType.dockerManifest, "*/*",
     ].joined(separator: ", ")
@@ -131,7 +131,7 @@ package final class Repository: Sendable {
 
     /// Runs `body` with each endpoint in turn until one succeeds.
     ///
-    /// - Throws: the registry's own error, with what its mirrors said before, unless they just lack the thing.
+    /// - Throws: the registry's error, with the mirrors' errors other than "not found".
     func withPullEndpoints<Result: Sendable>(
         progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable (RegistryEndpoint) async throws -> Result
     ) async throws -> Result {
@@ -152,9 +152,9 @@ package final class Repository: Sendable {
         }
     }
 
-    /// Runs `body` again, with backoff, while it fails for a temporary reason.
+    /// Retries `body` with backoff while it fails with a transient error.
     ///
-    /// The backoff starts over when `progress`, a count of bytes, has grown.
+    /// The backoff is reset whenever `progress`, a byte count, has grown.
     func retrying<Result: Sendable>(
         progress: @Sendable () async -> Int64 = { 0 }, _ body: @Sendable () async throws -> Result
     ) async throws -> Result {
@@ -207,10 +207,10 @@ package final class Repository: Sendable {
             .invalid, subject: subject, host: endpoint.host, detail: "more than \(HTTPLimits.redirectsMax) redirects")
     }
 
-    /// Challenges that are answered for one request: the node's token and the client's, before and after new scopes.
+    /// The maximum number of challenges per request: the node's token and the client's, before and after new scopes.
     private static let challengesMax = 5
 
-    /// Sends a request to one host, and again while that rejects it and other credentials remain to be tried.
+    /// Sends a request to one host, and retries with other credentials while it is rejected.
     private func authenticating(_ request: HTTPRequest, for target: Authorizer.Target) async throws -> HTTPResponse {
         let endpoint = target.endpoint
         let mayAuthenticate = endpoint.maySendCredentials(to: request.url)
@@ -243,9 +243,9 @@ package final class Repository: Sendable {
 }
 
 extension Repository {
-    /// Manifests that refer to the one with that digest, such as signatures (distribution-spec, "Listing Referrers").
+    /// Lists the manifests that refer to a digest, such as signatures (distribution-spec, "Listing Referrers").
     ///
-    /// Registries without this call have them in an index under a tag made of the digest.
+    /// For registries without the referrers API, it reads the index under the fallback tag.
     package func referrers(of digest: Digest) async throws -> [Descriptor] {
         let subject = reference.name + "@" + digest.description
         return try await withPullEndpoints { [self] endpoint in

@@ -5,10 +5,10 @@ internal import Interfaces
 /// Requests a bearer token from the server that a registry's challenge names.
 struct TokenServer {
     private static let responseBytesMax = 1 << 20
-    /// What servers answer to the request form that they do not support: GCR 404, Artifactory 401, others 405.
+    /// The statuses with which servers reject an unsupported request form: GCR 404, Artifactory 401, others 405.
     private static let otherFormStatuses: Set<Int> = [401, 404, 405]
 
-    /// The names are the protocol's.
+    /// The token response, with the protocol's field names.
     private struct Response: Decodable {
         var token: String?
         var access_token: String?
@@ -21,7 +21,7 @@ struct TokenServer {
 
     private var host: String { HTTPAddress(request.realm)?.authority ?? request.realm }
 
-    /// A token for `login`, or an anonymous one: by GET with Basic authentication, or by an OAuth 2 POST.
+    /// Requests a token, anonymously if `login` is nil: by GET with Basic authentication, or by an OAuth 2 POST.
     func token(for login: RegistryCredentials?) async throws -> RegistryToken {
         guard let login, !login.secret.isEmpty else { return try await send(get(nil)) }
         guard target.endpoint.maySendCredentials(to: request.realm) else {
@@ -71,7 +71,7 @@ struct TokenServer {
         let form = Self.form(grant + [("service", request.service), ("client_id", "peerbuild"), ("scope", scope)])
         var post = HTTPRequest("POST", url: request.realm, body: HTTPBody(Array(form.utf8)))
         post.set("Content-Type", "application/x-www-form-urlencoded")
-        // A redirect would take the secret in the body to any host.
+        // A redirect could send the secret in the body to any host.
         post.followsRedirects = false
         return post
     }

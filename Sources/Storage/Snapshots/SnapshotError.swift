@@ -3,16 +3,16 @@ internal import Glibc
 package import OCI
 package import Transfer
 
-/// Why a layer or snapshot could not be made, read or moved.
+/// An error while creating, reading or moving a layer or snapshot.
 package enum SnapshotError: Error, CustomStringConvertible {
     case unknownLayer(Digest)
     case layerInUse(Digest)
     case tooManyLayers(Int)
     case diskFull(path: String)
-    /// A system call failed: which, on what, with which `errno`.
+    /// A system call failed, with its `errno`.
     case system(call: String, path: String, code: Int32)
     case corruptLayer(Digest, String)
-    /// A file that is not what an archive or a layer can hold.
+    /// A file that an archive or layer cannot store.
     case unsupported(path: String, String)
     case manifest(ManifestError)
 
@@ -31,7 +31,7 @@ package enum SnapshotError: Error, CustomStringConvertible {
         }
     }
 
-    /// The error that a failed system call means to a store.
+    /// Converts a system error, and recognises a full disk.
     init(_ error: SystemError) {
         self =
             error.isDiskFull
@@ -43,12 +43,12 @@ package enum SnapshotError: Error, CustomStringConvertible {
         do { return try call() } catch { throw SnapshotError(error) }
     }
 
-    /// The error that `code`, an `errno` value, tells of.
+    /// Creates the error for an `errno` value.
     static func failed(_ call: String, _ path: String, code: Int32) -> SnapshotError {
         SnapshotError(SystemError(call, path, code: code))
     }
 
-    /// Whether a hard link failed because there cannot be one: another file system, or too many names already.
+    /// Whether a hard link is impossible: the file is on another file system or has too many links.
     var forbidsLink: Bool {
         switch self {
         case .system("linkat", _, EXDEV), .system("linkat", _, EMLINK): true
@@ -56,6 +56,6 @@ package enum SnapshotError: Error, CustomStringConvertible {
         }
     }
 
-    /// The error that `errno` tells of.
+    /// Creates the error for the current `errno`.
     static func last(_ call: String, _ path: String) -> SnapshotError { failed(call, path, code: errno) }
 }

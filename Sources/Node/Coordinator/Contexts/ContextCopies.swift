@@ -112,7 +112,7 @@ package final class ContextCopies: Sendable {
                 }
             }
             TreeLinks.make(of: snapshots.contentPath(of: layer.id), in: path)
-            snapshots.invalidateDiskUsage(to: layer.id)
+            snapshots.invalidateDiskUsage(of: layer.id)
             return layer.id
         } catch {
             // The client has it all.

@@ -19,7 +19,7 @@ package enum AttestationStorage {
     }
 
     /// Whether an index belongs to a Docker Hardened Image, whose attestations are referrers instead of index entries.
-    static func usesReferrers(from index: ImageIndex) -> Bool {
+    static func usesReferrers(_ index: ImageIndex) -> Bool {
         index.annotations?["org.opencontainers.image.title"]?.hasPrefix("dhi/") == true
             && index.manifests.allSatisfy { $0.annotations?["com.docker.dhi.build.id"]?.isEmpty == false }
     }

@@ -51,7 +51,7 @@ extension RegistryImageSource {
             var chain = AttestationChain(root: root.digest, image: image.digest)
             chain.blobs = indexes
             var attestations = AttestationStorage.entry(about: image.digest, in: index)
-            if attestations == nil, AttestationStorage.usesReferrers(from: index) {
+            if attestations == nil, AttestationStorage.usesReferrers(index) {
                 attestations = try await access.repository.referrers(of: image.digest)
                     .first(where: AttestationStorage.isProvenance)
             }

@@ -1,16 +1,17 @@
 internal import Files
 
-/// Translates between the names of extended attributes in layers and on the disk, so that all nodes make the same layers.
+/// Maps extended attribute names between layers and the disk, so that rootful and rootless nodes make identical layers.
 ///
-/// At a rootless node overlayfs has its marks in `user.overlay.*`. It shows `user.overlay.overlay.X` on the disk as
-/// `user.overlay.X` (overlayfs.rst, "Nesting overlayfs mounts"), so an image's own attribute is never taken for a mark.
+/// Rootless overlayfs keeps its markers in `user.overlay.*`. It presents `user.overlay.overlay.X` on disk as
+/// `user.overlay.X` (overlayfs.rst, "Nesting overlayfs mounts"), so an image's own attribute is never mistaken for a
+/// marker.
 struct AttributeNames {
     static let current = AttributeNames(isRootless: UserNamespace.current != nil)
 
     private static let userMarks = Array("user.overlay.".utf8)
-    /// Beginnings of names; the first that fits counts.
+    /// The name prefixes; the first match applies.
     ///
-    /// A note that a step has copied from a cache mount counts as a mark, which no layer keeps.
+    /// A PeerBuild attribute that a step copied from a cache mount maps to an overlayfs marker, which layers drop.
     private static let prefixes: [(name: [UInt8], stored: [UInt8])] = [
         ("trusted.peerbuild.", "user.overlay.peerbuild."),
         ("trusted.overlay.copied-note.", "user.overlay.overlay.peerbuild."),
@@ -19,7 +20,7 @@ struct AttributeNames {
 
     let isRootless: Bool
 
-    /// Whether a layer's attribute looks right only through overlayfs.
+    /// Whether the attribute is stored under an escaped name, so that only overlayfs shows it correctly.
     func isEscaped(_ name: [UInt8]) -> Bool { isRootless && name.starts(with: Self.userMarks) }
 
     func stored(_ name: [UInt8]) -> [UInt8] {

@@ -2,26 +2,26 @@ internal import ContentStore
 internal import Files
 internal import Glibc
 
-/// Files and directories of a store: a call that fails throws what that means to the store.
+/// File operations that throw `SnapshotError`.
 extension FileDescriptor {
-    /// Opens a file of ours, at a path in which no step can have put a link.
+    /// Opens a file of the store, at a path in which no step can have placed a symbolic link.
     static func file(_ path: String, _ flags: Int32, mode: mode_t = 0) throws(SnapshotError) -> FileDescriptor {
         do throws(SystemError) { return try open(path, flags, mode: mode) } catch { throw SnapshotError(error) }
     }
 
-    /// Opens a directory of ours.
+    /// Opens a directory of the store.
     static func directory(_ path: String) throws(SnapshotError) -> FileDescriptor {
         try file(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW)
     }
 
-    /// Opens a directory below this one; no link is followed, and `..` does not lead out.
+    /// Opens a directory below this one, without following symbolic links or escaping through `..`.
     ///
-    /// An empty path is this directory.
+    /// An empty path opens this directory.
     func directory(beneath path: some Collection<UInt8>) throws(SnapshotError) -> FileDescriptor {
         try file(beneath: path, O_RDONLY | O_DIRECTORY)
     }
 
-    /// Opens what is at `path` below this directory; no link is followed, and `..` does not lead out.
+    /// Opens a path below this directory, without following symbolic links or escaping through `..`.
     func file(
         beneath path: some Collection<UInt8>, _ flags: Int32, mode: mode_t = 0
     ) throws(SnapshotError) -> FileDescriptor {
@@ -34,7 +34,7 @@ extension FileDescriptor {
         do throws(SystemError) { return try opened.get() } catch { throw SnapshotError(error) }
     }
 
-    /// A path for the calls that take no descriptor; its last component is not followed by `l...` calls.
+    /// Returns a `/proc` path for system calls without an `at` variant; `l...` calls do not follow its last component.
     func procPath(_ name: some Collection<UInt8>) -> [UInt8] { Array("\(procPath)/".utf8) + [UInt8](name) }
 
     func sync(_ path: String, _ disk: DiskCalls) throws(SnapshotError) {
@@ -92,7 +92,7 @@ extension FileDescriptor {
         return true
     }
 
-    /// Reads up to `buffer.count` bytes at `offset`; 0 at the end.
+    /// Reads up to `buffer.count` bytes at `offset`; returns 0 at the end.
     func read(
         into buffer: UnsafeMutableRawBufferPointer, at offset: Int64, _ path: @autoclosure () -> String
     ) throws(SnapshotError) -> Int {
@@ -101,7 +101,7 @@ extension FileDescriptor {
         }
     }
 
-    /// The raw names in this directory, in byte order, without `.` and `..`.
+    /// Lists the raw names in this directory in byte order, without `.` and `..`.
     func names(_ path: @autoclosure () -> String) throws(SnapshotError) -> [[UInt8]] {
         do throws(SystemError) { return try DirectoryListing.names(rewinding: self, shown: path()) } catch {
             throw SnapshotError(error)
@@ -109,12 +109,12 @@ extension FileDescriptor {
     }
 }
 
-/// Makes a directory of ours; one that is there is fine.
+/// Creates a directory of the store unless it exists.
 func makeDirectory(_ path: String, mode: mode_t = 0o700) throws(SnapshotError) {
     guard mkdir(path, mode) == 0 || errno == EEXIST else { throw .last("mkdir", path) }
 }
 
-/// Makes the names in a directory durable.
+/// Makes a directory's entries durable.
 func syncDirectory(_ path: String, _ disk: DiskCalls) throws(SnapshotError) {
     try FileDescriptor.directory(path).sync(path, disk)
 }

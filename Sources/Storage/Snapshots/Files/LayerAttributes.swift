@@ -2,19 +2,17 @@ internal import Files
 internal import Glibc
 internal import Transfer
 
-/// Extended attributes of a path, by the names that they have at a node with root; links are not followed.
+/// Accesses the extended attributes of a path by their names in layers, without following symbolic links.
 enum LayerAttributes {
     static let opaqueName = Array("trusted.overlay.opaque".utf8)
 
-    /// All attributes, unsorted.
-    ///
-    /// A file system without attributes has none.
+    /// Reads all attributes, unsorted; empty if the file system does not support them.
     static func read(_ path: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [ExtendedAttribute] {
         let text = path.cString
         var attributes: [ExtendedAttribute] = []
         do throws(SystemError) {
             for name in try ExtendedAttributes.names(at: text, shown: shown()) {
-                // One that is gone by now is none.
+                // Skip an attribute that was removed meanwhile.
                 guard let value = try ExtendedAttributes.value(of: name, at: text, shown: shown()) else {
                     continue
                 }
@@ -42,7 +40,7 @@ enum LayerAttributes {
         try SnapshotError.converting(ExtendedAttributes.set(name, to: attribute.value, on: file, shown: shown()))
     }
 
-    /// The name on the disk; fails where overlayfs would not show the attribute to steps.
+    /// Returns the name on disk; throws if overlayfs would not show the attribute to steps.
     private static func stored(_ name: [UInt8], _ shown: @autoclosure () -> String) throws(SnapshotError) -> [UInt8] {
         guard !AttributeNames.current.isEscaped(name) || UserNamespace.hasKernel(6, 7) else {
             throw .failed("setxattr", shown(), code: EPERM)

@@ -4,7 +4,9 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Reads the files of a stored layer and verifies each chunk before it passes it on; for one thread.
+/// Reads the files of a stored layer and verifies each chunk before passing it on.
+///
+/// It is not thread-safe.
 final class LayerFileReader {
     /// Errors that mean that a stored file is missing, has another type or cannot be read back.
     private static let damageCodes = [ENOENT, ENOTDIR, EISDIR, ELOOP, ENXIO, EIO, EBADMSG, EUCLEAN]
@@ -36,9 +38,9 @@ final class LayerFileReader {
         }
     }
 
-    /// Passes the bytes in `range` of a file to `sink`; holes are not read.
+    /// Passes a byte range of a file to `sink`, without reading holes.
     ///
-    /// - Throws: `.corruptLayer` before any wrong byte is passed on; what `sink` throws.
+    /// - Throws: `.corruptLayer` before any corrupt byte is passed on; the errors of `sink`.
     func read(
         _ path: [UInt8], size: Int64, content: ChunkedContent, range: Range<Int64>,
         to sink: (UnsafeRawBufferPointer) throws -> Void

@@ -3,15 +3,15 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Makes the paths of a manifest in an empty directory, in overlayfs' form.
+/// Creates the entries of a manifest in an empty directory, in overlayfs format.
 ///
-/// The directory is ours alone and every parent is opened without following links, so that nothing outside it can be
-/// reached. Order: `makeDirectories`, then each file (`makeFile` or `place`), then `finish`.
+/// No other process uses the directory, and parents are opened without following symbolic links, so nothing outside it
+/// can be reached. Call `makeDirectories`, then `makeFile` or `place` for each file, then `finish`.
 struct LayerMaterializer: ~Copyable {
     let manifest: LayerManifest
     private let root: FileDescriptor
     private let rootPath: String
-    /// The directory that was used last: consecutive entries share it.
+    /// The last directory used, which consecutive entries share.
     private var parent: (path: ArraySlice<UInt8>, directory: FileDescriptor)?
 
     init(_ manifest: LayerManifest, at path: String) throws(SnapshotError) {
@@ -33,7 +33,7 @@ struct LayerMaterializer: ~Copyable {
     mutating func makeDirectories() throws(SnapshotError) {
         for entry in manifest.entries where entry.isDirectory && !entry.path.isEmpty {
             try withParent(of: entry.path) { (directory, name) throws(SnapshotError) in
-                // It is there when a pull goes on; `withParent` lets nothing but a directory pass.
+                // The directory exists when a pull is resumed; `withParent` rejects any other file type.
                 guard withCPath(name, { mkdirat(directory.number, $0, 0o700) }) == 0 || errno == EEXIST else {
                     throw .last("mkdirat", entry.displayPath)
                 }
@@ -41,7 +41,7 @@ struct LayerMaterializer: ~Copyable {
         }
     }
 
-    /// Creates the file of `entry`, empty; its metadata come with `finish(file:)`.
+    /// Creates an empty file for `entry`; `finish` sets its metadata.
     mutating func makeFile(_ entry: LayerEntry) throws(SnapshotError) -> FileDescriptor {
         let raw = try withParent(of: entry.path) { (directory, name) throws(SnapshotError) -> Int32 in
             withCPath(name) { openat(directory.number, $0, O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0o600) }
@@ -50,13 +50,13 @@ struct LayerMaterializer: ~Copyable {
         return FileDescriptor(raw)
     }
 
-    /// Opens the file of `entry` for writing; it is made when it is not there.
+    /// Opens the file of `entry` for writing, and creates it if necessary.
     mutating func openFile(_ entry: LayerEntry) throws(SnapshotError) -> FileDescriptor {
         let raw = try withParent(of: entry.path) { (directory, name) throws(SnapshotError) -> Int32 in
             let flags = O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC | O_NONBLOCK
             return withCPath(name) { name in
                 let raw = openat(directory.number, name, flags, 0o600)
-                // A link where a file belongs, in a layer that was damaged.
+                // A damaged layer may have a symbolic link in place of the file.
                 guard raw < 0, errno == ELOOP, unlinkat(directory.number, name, 0) == 0 else { return raw }
                 return openat(directory.number, name, flags, 0o600)
             }
@@ -65,14 +65,14 @@ struct LayerMaterializer: ~Copyable {
         return FileDescriptor(raw)
     }
 
-    /// Sets the metadata of a file that is whole.
+    /// Sets the metadata of a complete file.
     mutating func setMetadata(of entry: LayerEntry) throws(SnapshotError) {
         try withParent(of: entry.path) { (directory, name) throws(SnapshotError) in
             try Self.setMetadata(of: entry, in: directory, name: name)
         }
     }
 
-    /// Moves a file that was written elsewhere on the file system to where `entry` wants it.
+    /// Moves a file from elsewhere on the same file system to the path of `entry`.
     mutating func place(_ file: String, as entry: LayerEntry) throws(SnapshotError) {
         try withParent(of: entry.path) { (directory, name) throws(SnapshotError) in
             guard withCPath(name, { renameat(AT_FDCWD, file, directory.number, $0) }) == 0 else {
@@ -81,7 +81,7 @@ struct LayerMaterializer: ~Copyable {
         }
     }
 
-    /// Makes `entry` another name of a file elsewhere on the file system, whose metadata are those of `entry`.
+    /// Creates `entry` as a hard link to a file that already has the entry's metadata.
     mutating func link(
         _ source: FileDescriptor, _ sourcePath: [UInt8], as entry: LayerEntry
     ) throws(SnapshotError) {
@@ -93,10 +93,10 @@ struct LayerMaterializer: ~Copyable {
         guard code == 0 else { throw .failed("linkat", entry.displayPath, code: code) }
     }
 
-    /// Makes all that is neither file nor directory, sets all metadata, directories last since their children's making
-    /// changes their times.
+    /// Creates all entries other than files and directories, and sets all metadata.
     ///
-    /// `isSettled` says of an entry's index whether its metadata are right already.
+    /// Directories come last, because creating their children changes their times. `isSettled` tells, by index, whether
+    /// an entry's metadata is already correct.
     mutating func finish(isSettled: (Int) -> Bool = { _ in false }) throws(SnapshotError) {
         for (index, entry) in manifest.entries.enumerated() {
             switch entry.kind {
@@ -156,7 +156,7 @@ struct LayerMaterializer: ~Copyable {
         guard code == 0 else { throw .failed("mknodat", entry.displayPath, code: code) }
     }
 
-    /// Calls `body` with a name that nothing has: what a pull that was cut off had made there is removed.
+    /// Calls `body` to create `name`, replacing anything that an interrupted pull left there.
     private static func make(
         in directory: FileDescriptor, _ name: ArraySlice<UInt8>, _ body: (UnsafePointer<CChar>) -> Int32
     ) -> Int32 {
@@ -169,7 +169,7 @@ struct LayerMaterializer: ~Copyable {
 
     /// Sets the metadata of an open file.
     ///
-    /// `isOurs`: this process made it, and nobody has given it another owner since.
+    /// `isNew` means that this process created the file and still owns it.
     static func setMetadata(of entry: LayerEntry, on file: FileDescriptor, isNew: Bool) throws(SnapshotError) {
         if !isNew || entry.uid != geteuid() || entry.gid != getegid() {
             guard fchown(file.number, entry.uid, entry.gid) == 0 else { throw .last("fchown", entry.displayPath) }
@@ -182,7 +182,7 @@ struct LayerMaterializer: ~Copyable {
         guard futimens(file.number, [time, time]) == 0 else { throw .last("futimens", entry.displayPath) }
     }
 
-    /// Owner first, since a change of owner clears setuid bits and capabilities; times last.
+    /// Sets the owner first, because that clears setuid bits and capabilities, and the times last.
     private static func setMetadata(
         of entry: LayerEntry, in directory: FileDescriptor, name: ArraySlice<UInt8>
     ) throws(SnapshotError) {
@@ -192,7 +192,7 @@ struct LayerMaterializer: ~Copyable {
         }
         var isLink = false
         if case .symlink = entry.kind { isLink = true }
-        // Nothing but ourselves has made `name`, and it is no link, so that following is not possible here.
+        // Only this process creates `name`, and it is not a symbolic link, so the call cannot follow one.
         if !isLink, withCPath(name, { fchmodat(directory.number, $0, mode_t(entry.mode), 0) }) != 0 {
             throw .last("fchmodat", shown)
         }
@@ -222,7 +222,7 @@ struct LayerMaterializer: ~Copyable {
         try setTimes(of: entry, in: directory, name: name)
     }
 
-    /// Gives a layer's root directory at `path`, one of ours, the metadata of `entry`.
+    /// Sets the metadata of a layer's root directory at `path`.
     static func setMetadata(ofRoot path: String, to entry: LayerEntry) throws(SnapshotError) {
         try setMetadata(of: entry, in: FileDescriptor.directory(path), name: [UInt8(ascii: ".")])
     }

@@ -3,9 +3,9 @@ internal import Glibc
 internal import OCI
 internal import Synchronization
 
-/// Work on all processors of the machine: hashing is bounded by them when the page cache has the bytes.
+/// Runs work on all CPUs; hashing is CPU-bound when the data is in the page cache.
 enum ParallelWork {
-    /// Ranges of one buffer below this many are hashed where they are: waking another thread takes longer.
+    /// Fewer ranges are hashed on the calling thread, because waking another thread takes longer.
     private static let rangesMin = 8
 
     /// Calls `body` once for each index in `0..<count`, on several threads; the first error ends the work and is thrown.
@@ -22,7 +22,7 @@ enum ParallelWork {
         if let failure = failure.withLock({ $0 }) { throw failure }
     }
 
-    /// The digests of ranges of a buffer.
+    /// Hashes ranges of a buffer.
     static func hash(_ bytes: UnsafeRawBufferPointer, _ ranges: [Range<Int>]) -> [Digest] {
         guard ranges.count >= rangesMin else {
             return ranges.map { Digest.of(UnsafeRawBufferPointer(rebasing: bytes[$0])) }
@@ -37,7 +37,7 @@ enum ParallelWork {
     }
 }
 
-/// Bytes that several threads read while the one that owns them waits.
+/// Bytes that several threads read while their owner waits.
 private struct SharedBytes: @unchecked Sendable {
     let bytes: UnsafeRawBufferPointer
 }

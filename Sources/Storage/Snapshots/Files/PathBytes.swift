@@ -1,13 +1,13 @@
-// Paths in layers are bytes, as Linux has them: they need not be UTF-8.
+// Paths in layers are raw bytes, as in Linux; they need not be UTF-8.
 
-/// Parent and last component of a relative path.
+/// Splits a relative path into its parent and last component.
 func split(_ path: some Collection<UInt8>) -> (parent: ArraySlice<UInt8>, name: ArraySlice<UInt8>) {
     let bytes = [UInt8](path)
     guard let slash = bytes.lastIndex(of: UInt8(ascii: "/")) else { return ([], bytes[...]) }
     return (bytes[..<slash], bytes[(slash + 1)...])
 }
 
-/// Calls `body` with `path` as a C string, which takes no memory of the heap unless it is long.
+/// Calls `body` with `path` as a C string; short paths need no heap allocation.
 func withCPath<Result>(_ path: some Collection<UInt8>, _ body: (UnsafePointer<CChar>) -> Result) -> Result {
     let count = path.count
     return withUnsafeTemporaryAllocation(of: CChar.self, capacity: count + 1) { text in
@@ -18,5 +18,5 @@ func withCPath<Result>(_ path: some Collection<UInt8>, _ body: (UnsafePointer<CC
     }
 }
 
-/// A raw path for people.
+/// Formats a raw path for messages.
 func display(_ path: some Collection<UInt8>) -> String { "/" + String(decoding: path, as: UTF8.self) }

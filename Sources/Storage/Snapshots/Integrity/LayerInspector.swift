@@ -4,16 +4,15 @@ package import OCI
 internal import Tasks
 internal import Transfer
 
-/// Reads layers on disk again, names what is damaged, and takes damaged layers out of use.
+/// Finds all damage in stored layers, and quarantines damaged layers.
 package struct LayerInspector: Sendable {
     private let store: SnapshotStore
 
-    /// Holds nothing itself, so that it can be made for one call.
     package init(of store: SnapshotStore) { self.store = store }
 
-    /// Reads all of a layer again, every byte and all metadata, and names what is not as its manifest says.
+    /// Reads all content and metadata of a layer, and lists every difference from its manifest.
     ///
-    /// - Throws: `SnapshotError` when the disk cannot be read.
+    /// - Throws: `SnapshotError` if the disk cannot be read.
     package func verify(_ layer: Digest) throws -> [LayerDamage] {
         try store.pin([layer])
         defer { store.unpin([layer]) }
@@ -61,19 +60,18 @@ package struct LayerInspector: Sendable {
 
     // MARK: Repair
 
-    /// Takes a damaged layer out of use, and keeps what is good of it: who needs the layer next fetches the rest from a
-    /// peer.
+    /// Quarantines a damaged layer and keeps its intact parts, so that the next pull fetches only the rest.
     ///
-    /// - Parameter damages: all that `verify` found of one layer; nothing is done when there are none.
-    /// - Throws: `.layerInUse` while a snapshot or transfer needs it.
+    /// - Parameter damages: the result of `verify` for one layer; nothing happens if it is empty.
+    /// - Throws: `.layerInUse` if the layer is pinned.
     package func quarantineUnpinned(_ damages: [LayerDamage]) throws {
         guard let layer = damages.first?.layer else { return }
         try moveOut(layer, evenIfInUse: false) { _ in damages }
     }
 
-    /// As `setAside`, in a running node: also while steps or transfers use the layer, whose results the caller discards.
+    /// Like `quarantineUnpinned`, but also while steps or transfers use the layer; the caller discards their results.
     ///
-    /// - Throws: `SnapshotError` when the layer cannot be moved; `CancellationError`.
+    /// - Throws: `SnapshotError` if the layer cannot be moved; `CancellationError`.
     package func quarantine(_ layer: Digest) async throws {
         while await store.partialPulls.waitForRunningPull(layer) { try Task.checkCancellation() }
         defer { store.partialPulls.end(layer) }
@@ -81,7 +79,7 @@ package struct LayerInspector: Sendable {
     }
 
     private func moveOut(_ layer: Digest, evenIfInUse: Bool, damages: (LayerDirectory) throws -> [LayerDamage]) throws {
-        // Cleared at the start: when the process ends before all is mended, no pull goes on with the rest.
+        // The staging area is cleared at startup, so a crash cannot leave a half-repaired layer for a pull to resume.
         let staging = LayerDirectory(path: store.stagingPath())
         defer { FileTree.remove(staging.path) }
         try store.moveOut(layer, to: staging.path, evenIfInUse: evenIfInUse)
@@ -102,13 +100,13 @@ package struct LayerInspector: Sendable {
         guard rename(staging.path, kept + "/layer") == 0 else { throw SnapshotError.last("rename", kept + "/layer") }
     }
 
-    /// Removes what a pull that goes on would leave: it checks chunks, and sets what the manifest lists, no more.
+    /// Removes damage that a resumed pull would miss, since it only verifies chunks and sets the listed metadata.
     private static func removeDamaged(
         _ damage: LayerDamage, _ manifest: LayerManifest, in content: FileDescriptor
     ) throws(SnapshotError) {
         if damage.kind == .missing { return }
         let (parentPath, lastName) = split(damage.path)
-        // It may have gone with its parent, which did not belong there either.
+        // The path may have been removed with its unexpected parent.
         guard let parent = try? content.directory(beneath: parentPath) else { return }
         if damage.kind == .content || damage.kind == .metadata, let entry = manifest.entry(at: damage.path) {
             switch entry.kind {
@@ -117,7 +115,7 @@ package struct LayerInspector: Sendable {
             case .file, .directory:
                 let name = damage.path.isEmpty ? [UInt8(ascii: ".")] : [UInt8](lastName)
                 return try removeUnexpectedAttributes(of: entry, at: parent.procPath(name))
-            // The others are made anew at no cost.
+            // Other types are cheap to recreate.
             default: break
             }
         }
@@ -143,8 +141,7 @@ package struct LayerInspector: Sendable {
 }
 
 extension ChunkedContent {
-    /// Whether all holes of this content are holes of `other`, a file of `size` bytes: what is behind its end does not
-    /// count.
+    /// Whether every hole of this content is also a hole in `other`, up to that file's `size`.
     fileprivate func keepsHoles(in other: ChunkedContent, size: Int64) -> Bool {
         let found = other.holes
         var index = 0
@@ -156,7 +153,7 @@ extension ChunkedContent {
         return true
     }
 
-    /// Stretches of zeros, in order.
+    /// The ranges of zeros, in order.
     private var holes: [Range<Int64>] {
         var holes: [Range<Int64>] = []
         var offset: Int64 = 0
@@ -168,13 +165,13 @@ extension ChunkedContent {
     }
 }
 
-/// Something of a layer on disk that is not as its manifest says.
+/// A difference between a stored layer and its manifest.
 package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     package enum Kind: String, Sendable {
         case manifest = "its manifest is missing or corrupt"
         case missing = "it is missing"
         case unexpected = "it does not belong to the layer"
-        /// Also bytes where the file should have a hole: only chunks are checked when a pull goes on.
+        /// Distinct from `content`, because a resumed pull verifies only chunks, not holes.
         case hole = "it has nonzero bytes in a hole"
         case content = "its content differs"
         case type = "its type or its hard links differ"

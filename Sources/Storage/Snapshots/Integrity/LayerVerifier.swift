@@ -5,14 +5,14 @@ package import OCI
 internal import Synchronization
 package import Transfer
 
-/// Checks stored layers against their manifests while the node runs, and stops at the first difference.
+/// Verifies stored layers against their manifests while the node runs, and stops at the first difference.
 ///
-/// Unlike `LayerInspector.verify` it is fast enough to precede every export, and it ignores metadata that a file system
-/// may legitimately store differently: such a difference would come back each time the layer is rebuilt.
+/// Unlike `LayerInspector.verify`, it is fast enough to run before every export. It ignores metadata that a file system
+/// may legitimately store differently, because such a difference would recur each time the layer is rebuilt.
 package struct LayerVerifier: Sendable {
     /// Bytes that one thread verifies at a time.
     private static let batchBytes: Int64 = 4 << 20
-    /// What opening and examining an entry counts as, in bytes.
+    /// The cost of opening and examining an entry, in equivalent bytes.
     private static let entryBytes: Int64 = 16 << 10
 
     /// Consecutive entries, or some of the pieces of one large file.
@@ -28,7 +28,6 @@ package struct LayerVerifier: Sendable {
 
     private let store: SnapshotStore
 
-    /// Creates a verifier; it has no state of its own.
     package init(of store: SnapshotStore) { self.store = store }
 
     /// Reads the manifest, metadata and content of a layer on all CPUs.
@@ -63,17 +62,17 @@ package struct LayerVerifier: Sendable {
         }
     }
 
-    /// The layers that a mount of `chain` reads in place of some of the chain's own.
+    /// Returns the layers that a mount of `chain` uses in place of some of the chain's own.
     ///
-    /// - Throws: `SnapshotError` when they cannot be made.
+    /// - Throws: `SnapshotError` if they cannot be created.
     package func substitutes(in chain: LayerChain) throws -> [Digest] {
         let own = Set(chain.layers.map(\.id))
         return try DerivedSnapshots(in: store).stackable(chain).filter { !own.contains($0) }
     }
 
-    /// The verified bytes in `range` of a regular file of a tree whose layers the caller has pinned.
+    /// Reads and verifies a byte range of a regular file; the caller must have pinned the tree's layers.
     ///
-    /// - Throws: `SnapshotError.corruptLayer` when they are damaged.
+    /// - Throws: `SnapshotError.corruptLayer` if the bytes are damaged.
     package func read(_ node: MergedTree.Node, range: Range<Int64>) throws -> [UInt8] {
         guard case .file(let size, let content) = node.kind, let layer = node.layer else { return [] }
         var bytes: [UInt8] = []

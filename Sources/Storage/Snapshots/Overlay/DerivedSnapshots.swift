@@ -4,20 +4,19 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Trees that are made of others of this node without copying a file: merged, subtracted, or as overlayfs can stack them.
+/// Derives snapshots from local layers without copying files: merges, diffs, and stacks that overlayfs accepts.
 package struct DerivedSnapshots: Sendable {
     private let store: SnapshotStore
 
-    /// Holds nothing itself, so that it can be made for one call.
     package init(in store: SnapshotStore) { self.store = store }
 
-    /// The tree that has each chain's changes applied over those of the chains before it (BuildKit's merge op).
+    /// Applies each chain's changes on top of the chains before it (BuildKit's merge op).
     ///
-    /// That is what stacking the layers means. A layer may be there twice: whoever builds on the merge sees by it that the
-    /// lower chains are part of it, and so what was made and removed since (`diff`). Where that would be too many, the upper
-    /// one of equal layers stays, which decides what the tree is. If they are still too many, neighbours become one layer.
+    /// The result stacks the layers. Duplicates are kept, so that a later `diff` recognises the lower chains as
+    /// ancestors. If there are too many layers, only the uppermost of each duplicate is kept, which gives the same
+    /// tree. If there are still too many, adjacent layers are combined.
     ///
-    /// - Throws: `SnapshotError.tooManyLayers` when too many layers delete files or belong to images.
+    /// - Throws: `SnapshotError.tooManyLayers` if too many layers delete files or belong to images.
     package func merge(_ chains: [LayerChain]) throws -> LayerChain {
         let layers = chains.flatMap(\.layers)
         guard layers.count >= SnapshotStore.layersMax else { return LayerChain(layers) }
@@ -29,9 +28,9 @@ package struct DerivedSnapshots: Sendable {
         return LayerChain(flat)
     }
 
-    /// Layers that do the same over any tree, with neighbours that only add files joined by hard links.
+    /// Combines adjacent layers that only add files, using hard links; the result has the same effect on any tree.
     ///
-    /// Layers of images stay as they are, because they keep their registry's bytes.
+    /// Layers of pulled images are not combined, because they keep their original blobs.
     private func flattened(_ layers: [LayerDescriptor]) throws -> [LayerDescriptor] {
         try store.pin(layers.map(\.id))
         defer { store.unpin(layers.map(\.id)) }
@@ -45,7 +44,8 @@ package struct DerivedSnapshots: Sendable {
         for layer in layers {
             let manifest = try store.manifest(of: layer.id)
             let isJoinable = layer.blob == nil && manifest.deletions.isEmpty
-            // A directory over a file hides what is below both, which one layer without deletions cannot do.
+            // A directory over a file hides everything below both, which a single layer without whiteouts cannot
+            // express.
             if !isJoinable || manifest.entries.contains(where: { $0.isDirectory && files.contains($0.path) }) {
                 try close()
             }
@@ -62,7 +62,7 @@ package struct DerivedSnapshots: Sendable {
 
     private func joined(_ layers: [LayerDescriptor]) throws -> LayerDescriptor {
         let difference = TreeDifference(from: MergedTree(), to: try store.tree(of: LayerChain(layers)))
-        // The root counts also where it looks like that of an empty tree.
+        // Keep the root entry even if it equals that of an empty tree.
         let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
         let manifest = try layerManifest((root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty })
         try build(manifest) { difference.origins[$0.path] }
@@ -71,11 +71,11 @@ package struct DerivedSnapshots: Sendable {
         return layer
     }
 
-    /// The changes that lead from `lower` to `upper` (BuildKit's diff op), deletions as whiteouts.
+    /// Returns the changes from `lower` to `upper`, with deletions as whiteouts (BuildKit's diff op).
     ///
-    /// The layers of `upper` when it is built on `lower`, else one new layer. Directories of which only the time was
-    /// changed, by making or removing something in them, are left out (client/mergediff_test.go of BuildKit v0.33:
-    /// "shuffling files back and forth"); in the layers of a build they stay, for its next steps.
+    /// If `upper` is built on `lower`, the result is its additional layers; otherwise it is one new layer. Directories
+    /// whose time alone changed are omitted (client/mergediff_test.go in BuildKit v0.33, "shuffling files back and
+    /// forth"), although a build's own layers keep them for later steps.
     package func diff(lower: LayerChain, upper: LayerChain) throws -> LayerChain {
         let shared = lower.layers.map(\.id)
         if upper.layers.count >= shared.count, upper.layers.prefix(shared.count).map(\.id) == shared {
@@ -101,7 +101,7 @@ package struct DerivedSnapshots: Sendable {
         for position in start..<chain.layers.count {
             let manifest = manifests[position]
             let touched = LayerStack(manifests[..<position]).touchedDirectories(of: manifest)
-            // A layer of an image keeps its registry's bytes.
+            // A layer of a pulled image keeps its original blob.
             guard !touched.isEmpty, chain.layers[position].blob == nil else {
                 layers.append(chain.layers[position])
                 continue
@@ -117,7 +117,7 @@ package struct DerivedSnapshots: Sendable {
         return LayerChain(layers)
     }
 
-    /// Makes a layer whose files are all in other layers of this node.
+    /// Creates a layer whose files all exist in other local layers.
     private func build(_ manifest: LayerManifest, from origin: (LayerEntry) -> TreeDifference.Origin?) throws {
         guard !store.contains(manifest.id) else { return }
         let staging = try store.makeStaging()
@@ -131,7 +131,7 @@ package struct DerivedSnapshots: Sendable {
             let source = try FileDescriptor.directory(store.contentPath(of: origin.layer))
             let parent = try source.directory(beneath: split(origin.path).parent)
             do throws(SnapshotError) {
-                // The same inode: committed files never change, and their metadata are the entry's.
+                // Sharing the inode is safe: committed files never change, and they have the entry's metadata.
                 try builder.link(parent, origin.path, as: entry)
                 linked.insert(entry.path)
                 origins.insert(origin.layer)
@@ -146,11 +146,11 @@ package struct DerivedSnapshots: Sendable {
         try store.seal(staging.layer, as: manifest, staging.writes)
     }
 
-    /// The chain's layers as overlayfs can stack them, lowest first.
+    /// Returns the chain's layers in a form that overlayfs can mount, lowest first.
     ///
-    /// None twice: overlayfs refuses that, and the lower one of two equal layers adds nothing, since all that it has and
-    /// hides, the upper one has and hides too. And no whiteout in a directory that no layer below has: overlayfs lists it
-    /// there, as a name that cannot be used. Such a layer is replaced by one without that whiteout.
+    /// overlayfs rejects duplicate layers, so the lower one is dropped; the upper one adds and hides the same paths.
+    /// overlayfs also lists a whiteout as an unusable name if no lower layer has its directory, so such a layer is
+    /// replaced by one without that whiteout.
     func stackable(_ chain: LayerChain) throws -> [Digest] {
         var seen: Set<Digest> = []
         var layers: [Digest] = []

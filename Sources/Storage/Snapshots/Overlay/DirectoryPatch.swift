@@ -2,15 +2,15 @@ internal import Files
 internal import Glibc
 internal import Transfer
 
-/// Changes a directory from one tree to another in place, as a concurrent process would: each file appears whole.
+/// Updates a directory in place from one tree to another; each file is replaced atomically.
 ///
-/// Steps may use the directory meanwhile. A path that one of them has changed since `old` is left alone, and no symbolic
-/// link in the directory is followed.
+/// Steps may use the directory meanwhile. Paths that a step has changed since `old` are left alone, and symbolic links
+/// are not followed.
 struct DirectoryPatch {
     private let root: FileDescriptor
     private let old: LayerManifest
     private let new: LayerManifest
-    /// Files of which only the times, mode or owner change.
+    /// The files whose times, mode or owner alone change.
     ///
     /// They keep their inodes, on which steps may hold locks.
     private var touched: [LayerEntry] = []
@@ -80,7 +80,9 @@ struct DirectoryPatch {
         guard code == 0 else { throw .failed("unlinkat", entry.displayPath, code: code) }
     }
 
-    /// Moves a file, or a new directory with all below it; what has moved with its parent is not found, and skipped.
+    /// Moves a file, or a new directory with its content.
+    ///
+    /// Entries that moved with their parent are not found, and skipped.
     private func move(_ entry: LayerEntry, from source: FileDescriptor) throws(SnapshotError) {
         let (parent, name) = split(entry.path)
         let from = try source.directory(beneath: parent)
@@ -92,7 +94,7 @@ struct DirectoryPatch {
         guard code == 0 else { throw .failed("renameat", entry.displayPath, code: code) }
     }
 
-    /// Whether what is at a path is still the file of `old`.
+    /// Whether the path still has the file that `old` lists.
     private func isUnchanged(_ path: [UInt8]) throws(SnapshotError) -> Bool {
         guard let entry = old.entry(at: path), let found = try status(of: path) else { return false }
         return Self.matches(found, entry)
@@ -104,7 +106,7 @@ struct DirectoryPatch {
         return entry.isWhiteout || modified == entry.modified
     }
 
-    /// Nil if the parent of the path exists, and the path does not.
+    /// Returns the status of a path; nil if its parent exists but the path does not.
     private func status(of path: [UInt8]) throws(SnapshotError) -> stat? {
         let (parent, name) = split(path)
         let directory = try root.directory(beneath: parent)
@@ -132,7 +134,8 @@ extension SnapshotError {
 }
 
 extension FileDescriptor {
-    /// Opens a file for reading; nil if it is no regular file, so that a step cannot have the node open a device.
+    /// Opens a regular file for reading; returns nil for other types, so that a step cannot make the node open a
+    /// device.
     func regularFile(beneath path: [UInt8]) throws(SnapshotError) -> FileDescriptor? {
         try SnapshotError.converting(openRegularFile(beneath: path, shown: display(path)))
     }

@@ -1,6 +1,6 @@
 internal import Transfer
 
-/// The layers of a tree, lowest first: what they show at a path, and what another layer on top changes of it.
+/// The manifests of a chain, lowest first, for path lookups and for comparison with a layer on top.
 struct LayerStack {
     private let layers: ArraySlice<LayerManifest>
 
@@ -8,9 +8,9 @@ struct LayerStack {
 
     var isEmpty: Bool { layers.isEmpty }
 
-    /// What the layers show at `path`; nil when nothing.
+    /// Returns the visible entry at `path`, if any.
     ///
-    /// Another name of a file is shown as that file.
+    /// A hard link is resolved to its file.
     func entry(at path: [UInt8]) -> LayerEntry? {
         for layer in layers.reversed() {
             if var entry = layer.entry(at: path) {
@@ -28,14 +28,14 @@ struct LayerStack {
         return nil
     }
 
-    /// Indices of directories in `manifest` with nothing in them that differ from what is below in their time alone.
+    /// Returns the indices of the empty directories in `manifest` that differ from the lower layers only in their time.
     ///
-    /// Those that are quite equal come from a tree of their own, which was merged over this one.
+    /// Identical directories are not included: they come from an independent tree that was merged over this one.
     func touchedDirectories(of manifest: LayerManifest) -> Set<Int> {
         guard !layers.isEmpty else { return [] }
         var children: [ArraySlice<UInt8>: Int] = [:]
         var touched: Set<Int> = []
-        // Backwards, children come before their parents.
+        // In reverse order, children precede their parents.
         for (index, entry) in manifest.entries.enumerated().reversed() where !entry.path.isEmpty {
             if entry.isDirectory, children[entry.path[...], default: 0] == 0,
                 var below = self.entry(at: entry.path), below.isDirectory, below.modified != entry.modified
@@ -51,13 +51,13 @@ struct LayerStack {
         return touched
     }
 
-    /// Indices of whiteouts in `manifest` whose directory is in no layer below.
+    /// Returns the indices of the whiteouts in `manifest` whose directory exists in no lower layer.
     func strayWhiteouts(of manifest: LayerManifest) -> Set<Int> {
         var stray: Set<Int> = []
         var known: [ArraySlice<UInt8>: Bool] = [:]
         for index in manifest.deletions where manifest.entries[index].isWhiteout {
             let parent = split(manifest.entries[index].path).parent
-            // The root is merged with the empty directory or the upper one at least.
+            // The root is always merged, at least with the empty or the upper directory.
             if parent.isEmpty { continue }
             let isMerged = known[parent] ?? (entry(at: [UInt8](parent))?.isDirectory == true)
             known[parent] = isMerged

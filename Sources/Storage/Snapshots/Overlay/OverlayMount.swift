@@ -1,10 +1,10 @@
 internal import Files
 
-/// Mounts and unmounts overlays.
+/// Mounts and unmounts overlay file systems.
 enum OverlayMount {
-    /// Mounts at `target`.
+    /// Mounts an overlay at `target`.
     ///
-    /// All paths but `base` are relative to it; `lowers` has the uppermost first.
+    /// All other paths are relative to `base`; `lowers` starts with the uppermost.
     static func mount(
         base: String, lowers: [String], upper: String?, work: String?, target: String, links: String
     ) throws(SnapshotError) {
@@ -12,12 +12,12 @@ enum OverlayMount {
             MountTable.mountOverlay(base: base, lowers: lowers, upper: upper, work: work, target: target, links: links))
     }
 
-    /// Unmounts, lazily when someone is still inside.
+    /// Unmounts a path, lazily if it is busy.
     static func unmount(_ path: String) throws(SnapshotError) {
         try SnapshotError.converting(MountTable.unmount(path))
     }
 
-    /// Mount points below `root` in this mount namespace, latest first.
+    /// Lists the mount points below `root` in this mount namespace, newest first.
     static func mounts(below root: String) throws(SnapshotError) -> [String] {
         try SnapshotError.converting(MountTable.entries()).map(\.mountPoint).filter { $0.hasPrefix(root + "/") }
             .reversed()

@@ -3,7 +3,7 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Files on the disk by their content.
+/// The paths of files on disk, by content.
 struct FileLocations: Sendable {
     fileprivate var files: [ChunkedContent: (root: String, path: [UInt8])] = [:]
 
@@ -19,18 +19,18 @@ struct FileLocations: Sendable {
     mutating func add(_ others: FileLocations) { files.merge(others.files) { _, other in other } }
 }
 
-/// Makes the tree of a manifest from other trees that have its files, on all processors.
+/// Builds the tree of a manifest from other trees that contain its files, on all CPUs.
 struct TreeCopy: Sendable {
-    /// Files that a thread takes at a time: neighbours share their open directory.
+    /// The number of files per work item; adjacent files share an open directory.
     private static let batch = 64
 
     let manifest: LayerManifest
-    /// Has the content of all files of the manifest.
+    /// The sources for the content of all files in the manifest.
     var files: FileLocations
     let isStopped: @Sendable () -> Bool
-    /// Trees whose files get a second name where they are equal in path, content and metadata.
+    /// Trees whose files are hard-linked if path, content and metadata are equal.
     var linkSources: [(manifest: LayerManifest, path: String)] = []
-    /// The layer that the files come from, if copies are to be hashed and compared with the manifest.
+    /// The source layer, if copies must be hashed and compared with the manifest.
     var verifiedLayer: Digest?
 
     /// Fills the empty directory `path`, and gives it the metadata of the manifest's root.
@@ -42,7 +42,7 @@ struct TreeCopy: Sendable {
             guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
             try makeFiles(manifest.entries[(turn * Self.batch)..<min(count, (turn + 1) * Self.batch)], in: path)
         }
-        // Files have their metadata already.
+        // The files already have their metadata.
         try builder.finish { _ in true }
     }
 

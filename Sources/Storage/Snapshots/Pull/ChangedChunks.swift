@@ -2,19 +2,20 @@ internal import ClusterModel
 internal import OCI
 internal import Transfer
 
-/// Missing chunks that are asked for in one request, with the old chunks that they may have been before.
+/// A batch of missing chunks for one request, with the old chunks that are their likely earlier versions.
 struct ChangedChunks: Sendable {
-    /// With fewer bytes of chunks in all the questions take longer than they save.
+    /// Below this total size, the extra requests take longer than they save.
     private static let bytesMin = 256 << 10
 
-    /// Ordinals of the layer that is being pulled, rising.
+    /// The chunk ordinals in the layer being pulled, in ascending order.
     private(set) var ordinals: [Int] = []
-    /// The old chunks, all of one layer.
+    /// The old chunks, all from one layer.
     private(set) var base: PatchBase
-    /// Of the missing chunks.
+    /// The total size of the missing chunks.
     private(set) var bytes = 0
 
-    /// Groups those of the `missing` chunks that have `lengthMin` bytes and an old version; empty if that gains too little.
+    /// Batches the `missing` chunks that have at least `lengthMin` bytes and an old version; empty if the gain is too
+    /// small.
     static func batches(
         _ missing: [Int], of target: PulledLayer, _ old: DeltaBases, lengthMin: Int = 1
     ) -> [ChangedChunks] {
@@ -23,7 +24,7 @@ struct ChangedChunks: Sendable {
         let table = target.table
         var start = 0
         while start < missing.count {
-            // The chunks of one file, as many as a batch takes.
+            // Take as many chunks of one file as fit in a batch.
             let entry = table.chunks[missing[start]].place.entry
             var end = start
             var bytes = 0
@@ -36,7 +37,7 @@ struct ChangedChunks: Sendable {
             let ordinals = missing[start..<end].filter { table.chunks[$0].length >= lengthMin }
             start = end
             let chunks = ordinals.map { table.chunks[$0] }
-            // A file of which so much has changed is another file.
+            // With a larger base, too much has changed for a delta to help.
             guard let base = old.base(of: chunks, in: target.manifest.entries[entry]), base.bytes <= PatchBase.bytesMax
             else { continue }
             let file = ChangedChunks(ordinals: ordinals, base: base, bytes: chunks.reduce(0) { $0 + $1.length })
@@ -61,7 +62,7 @@ struct ChangedChunks: Sendable {
         bytes += other.bytes
     }
 
-    /// The holder's ordinals of the chunks; `part` is set when only a part of its layer is pulled.
+    /// Returns the chunks' ordinals at the holder; `part` is set for a partial pull.
     func ranges(_ part: LayerPart?) -> [Range<Int>] {
         var ranges: [Range<Int>] = []
         for ordinal in part?.ordinalsOfWhole(ordinals) ?? ordinals {
@@ -74,18 +75,18 @@ struct ChangedChunks: Sendable {
         return ranges
     }
 
-    /// The chunks in the order in which the holder has them.
+    /// Returns the local ordinals in the holder's order.
     func ownOrdinals(_ part: LayerPart?) -> [Int] {
         guard let part else { return ordinals }
         return Array(part.ownRanges(ranges(part)).joined())
     }
 }
 
-/// A way to fetch changed chunks from one holder, before the rest is pulled; a chunk that comes out wrong is left to the pull.
+/// A strategy that fetches changed chunks from one holder before the main pull, which fetches any that fail.
 protocol ChangePull: Sendable {
-    /// Asks on a stream of the holder, and tells `stored` the ordinals that are stored.
+    /// Runs on a stream to the holder, and passes the ordinals of stored chunks to `stored`.
     ///
-    /// The exchange may break off, as it does without `waits` where the holder serves others first.
+    /// The exchange may end early, for example if the holder is busy and `waitsIfBusy` is false.
     func run(
         on stream: any PeerStream, of holder: UInt64, waitsIfBusy: Bool, in store: SnapshotStore, _ limits: TransferLimits,
         _ observer: PullObserver, stored: @escaping @Sendable ([Int]) -> Void

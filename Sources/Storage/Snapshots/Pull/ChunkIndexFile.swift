@@ -3,12 +3,11 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// A layer's chunks by digest, in a file beside its manifest: where on this node a chunk's bytes are, without a second
-/// copy of them.
+/// An index from chunk digests to their locations in a layer's files, stored beside the manifest.
 ///
-/// 8 bytes of magic, then a record of 24 bytes for each chunk, sorted: the digest's first 8 bytes, the index of the entry
-/// and the chunk's length (4 bytes each), its offset in the file (8 bytes), all little-endian. A hint: it is not synced,
-/// and what is read through it is hashed again.
+/// The file has 8 magic bytes and then a sorted 24-byte record per chunk: the first 8 bytes of the digest, the entry
+/// index and the chunk length (4 bytes each), and the file offset (8 bytes), all little-endian. The index is only a
+/// hint: it is not synced, and chunks found through it are hashed again.
 enum ChunkIndexFile {
     struct Record {
         var key: UInt64
@@ -20,7 +19,7 @@ enum ChunkIndexFile {
     private static let magic = Array("PBCI\u{1}\0\0\0".utf8)
     private static let recordBytes = 24
 
-    /// What the index knows a digest by.
+    /// Returns the index key of a digest.
     static func key(_ digest: Digest) -> UInt64 { digest.bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) } }
 
     static func write(_ table: ChunkTable, to path: String) throws(SnapshotError) {
@@ -44,9 +43,9 @@ enum ChunkIndexFile {
         try FileDescriptor.create(path, content: bytes)
     }
 
-    /// Calls `found` for each of `keys`, which are sorted, that the index at `path` has.
+    /// Calls `found` for each of the sorted `keys` that the index at `path` contains.
     ///
-    /// The file is mapped, so that it takes no memory beyond the page cache. One that cannot be read has nothing.
+    /// The file is memory-mapped, so it uses only the page cache. An unreadable index counts as empty.
     static func search(_ path: String, keys: [UInt64], found: (_ position: Int, Record) -> Void) {
         guard let file = try? FileDescriptor.file(path, O_RDONLY) else { return }
         var status = stat()
@@ -76,7 +75,7 @@ enum ChunkIndexFile {
         }
     }
 
-    /// Galloping from `start`: near when the keys are dense, logarithmic when they are not.
+    /// Searches by galloping from `start`, which is fast for dense keys and logarithmic for sparse ones.
     private static func firstRecord(
         atLeast key: UInt64, _ bytes: UnsafeRawBufferPointer, _ start: Int, _ count: Int
     ) -> Int {

@@ -1,25 +1,25 @@
 internal import OCI
 internal import Transfer
 
-/// Chunks of earlier versions of files: what missing chunks of the same paths were before they changed.
+/// The earlier versions of a layer's files, as bases for delta transfers.
 ///
-/// The layers that gave most of what did not have to travel are taken for the earlier version.
+/// The local layers that supplied the most reused chunks are assumed to be the earlier versions.
 struct DeltaBases: Sendable {
-    /// More would be read for little: a layer has one predecessor as a rule, and an image's base may be another.
+    /// More layers would gain little: a layer usually has one predecessor, and a base image may be a second.
     private static let layersMax = 2
-    /// How far a chunk may have moved within its file.
+    /// The maximum distance that a chunk is assumed to have moved within its file.
     private static let shiftMax: Int64 = 1 << 20
-    /// An old file is taken for at most so much longer than the new one, so that the base of a whole pack is not too large.
+    /// The maximum assumed ratio of old to new file size, which bounds the base of a pack.
     private static let scaleMax = 2.0
 
-    /// Layers that are read here; the caller has pinned them.
+    /// The base layers; the caller must pin them.
     let layers: [Digest]
     private let manifests: [Digest: LayerManifest]
     private let renamed: [Digest: RenamedFiles]
-    /// What the new version has unchanged: no missing chunk was made of it.
+    /// The chunks that the new version retains; they are not the base of any missing chunk.
     private let unchanged: Set<Digest>
 
-    /// `local` is what was found of the layer's chunks in layers of this node.
+    /// Chooses the bases from `local`, the layer's chunks that were found on this node.
     init(_ local: LocalChunks, of target: PulledLayer, in store: SnapshotStore) {
         let table = target.table
         var bytes: [Digest: Int] = [:]
@@ -33,7 +33,7 @@ struct DeltaBases: Sendable {
         unchanged = layers.isEmpty ? [] : Set(table.chunks.map(\.digest))
     }
 
-    /// Old chunks that were where the `chunks` of one file, in its order, are now, near them at least; nil without any.
+    /// Returns the old chunks near the positions of `chunks`, which are in file order; nil if there are none.
     func base(of chunks: [ChunkTable.Chunk], in file: LayerEntry) -> PatchBase? {
         guard let first = chunks.first, let last = chunks.last, case .file(let newSize, _) = file.kind else {
             return nil
@@ -50,7 +50,7 @@ struct DeltaBases: Sendable {
                 guard !unchanged.contains(digest) else { return }
                 changed.append(PatchBase.Stretch(place: ChunkTable.Place(entry: entry, offset: offset), length: length))
             }
-            // A program that was built anew has grown or shrunk all over; a file that was edited keeps its places.
+            // Offsets shift proportionally in a recompiled binary, but stay in place in an edited file.
             let isRebuilt = changed.reduce(0) { $0 + Int64($1.length) } > size / 2
             let scale = isRebuilt ? min(Double(size) / Double(newSize), Self.scaleMax) : 1
             let low = Int64(Double(first.place.offset) * scale) - Self.shiftMax
@@ -64,7 +64,7 @@ struct DeltaBases: Sendable {
         return nil
     }
 
-    /// The pieces of the old chunks of a base, as far as they can be read.
+    /// Splits the readable chunks of a base into pieces.
     func pieces(of base: PatchBase, in store: SnapshotStore) -> KnownPieces {
         var known = KnownPieces()
         guard let manifest = manifests[base.layer],

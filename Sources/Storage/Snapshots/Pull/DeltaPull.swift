@@ -3,13 +3,13 @@ internal import OCI
 internal import Tasks
 internal import Transfer
 
-/// Fetches what is new of chunks that changed in some places only, from a holder without their old versions.
+/// Fetches only the new pieces of partly changed chunks, from a holder that lacks their old versions.
 ///
-/// The holder tells of what pieces such a chunk is made; those that old versions of the file have are taken from there.
+/// The holder lists the pieces of each chunk, and those found in old versions of the file are copied locally.
 struct DeltaPull: ChangePull {
-    /// After so many batches it is asked whether it pays.
+    /// The number of batches after which the savings are evaluated.
     private static let trialBatches = 4
-    /// It does when this share of the bytes, in percent, did not have to come.
+    /// The percentage of bytes that must be saved for the transfer to continue.
     private static let savedPercentMin = 25
 
     private let target: PulledLayer
@@ -17,7 +17,7 @@ struct DeltaPull: ChangePull {
     private let part: LayerPart?
     private let batches: [ChangedChunks]
 
-    /// Nil when there is not enough to gain.
+    /// Returns nil if the gain would be too small.
     init?(_ missing: [Int], of target: PulledLayer, _ old: DeltaBases, part: LayerPart?) {
         self.target = target
         self.old = old
@@ -37,7 +37,7 @@ struct DeltaPull: ChangePull {
             var outline = try await self.outline(0, &messages, reportProgress)
             for number in batches.indices {
                 let next = number + 1 < batches.count && Self.isWorthwhile(number, whole, received) ? number + 1 : nil
-                // While this side reads, the holder does.
+                // Request the next outline now, so that both sides read in parallel.
                 if let next { try await requestOutline(next, on: stream) }
                 let pieces = outline
                 let merge = try await BlockingThread.runPooled { try self.merge(batches[number], pieces, in: store) }
@@ -54,7 +54,7 @@ struct DeltaPull: ChangePull {
                 observer.received(holder, Int64(merge.wantedBytes), Int64(new?.encodedBytes ?? 0))
                 observer.deduplicated(Int64(max(0, bytes - merge.wantedBytes)))
                 (whole, received) = (whole + batches[number].bytes, received + merge.wantedBytes)
-                // One chunk that is not what its pieces say: the pull finds out who is wrong.
+                // Stop if a chunk does not match its digest; the main pull determines which side is corrupt.
                 guard next != nil, ordinals.count == batches[number].ordinals.count else { return }
             }
         }

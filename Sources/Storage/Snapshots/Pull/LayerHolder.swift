@@ -1,13 +1,13 @@
 package import ClusterModel
 internal import Transfer
 
-/// A node that may hold a layer, as a pull sees it.
+/// A node from which a layer may be pulled.
 package struct LayerHolder: Sendable {
-    /// What the caller knows it by.
+    /// The caller's id for the node.
     package let id: UInt64
-    /// Whether it is known to hold the layer; others are asked when no known one is left.
+    /// Whether the node is known to hold the layer; other nodes are tried once no known holder is left.
     package let isKnown: Bool
-    /// Opens a stream on which `LayerServer.serve` answers.
+    /// Opens a stream to the node's `LayerServer`.
     package let open: @Sendable () async throws -> any PeerStream
 
     package init(id: UInt64, isKnown: Bool = true, open: @escaping @Sendable () async throws -> any PeerStream) {
@@ -17,49 +17,52 @@ package struct LayerHolder: Sendable {
     }
 }
 
-/// What a pull tells while it goes on.
+/// Callbacks for the progress of a pull.
 package struct PullObserver: Sendable {
-    /// Bytes of content that came from a holder, and what crossed the link for them.
+    /// Reports content bytes received from a holder, and their size on the wire.
     package var received: @Sendable (_ holder: UInt64, _ content: Int64, _ wire: Int64) -> Void = { _, _, _ in }
-    /// Bytes that other layers of this node had.
+    /// Reports bytes that were copied from other local layers.
     package var deduplicated: @Sendable (Int64) -> Void = { _ in }
-    /// Bytes that an earlier pull, cut off, had brought.
+    /// Reports bytes that an earlier, interrupted pull had received.
     package var resumed: @Sendable (Int64) -> Void = { _ in }
-    /// A holder sent other bytes than those that it was asked for.
+    /// Reports a holder that sent corrupt data.
     package var sentCorruptData: @Sendable (_ holder: UInt64) -> Void = { _ in }
-    /// A holder could not be had, or not to the end.
+    /// Reports a holder that was unreachable or failed during the transfer.
     package var failed: @Sendable (_ holder: UInt64, _ why: String) -> Void = { _, _ in }
 
     package init() {}
 }
 
-/// Nobody was left to give the rest of a layer.
+/// The error when no holder is left to send the rest of a layer.
 package struct PullFailure: Error, CustomStringConvertible {
     package let asked: Int
-    /// Of the last holder.
+    /// The error of the last holder.
     package let reason: String
 
     package var description: String { "no holder sent the whole layer (asked \(asked)); last error: \(reason)" }
 }
 
-/// What a holder sends on one stream, without its word that it serves others first.
+/// Reads a holder's messages from a stream, and filters out its notices that it is busy.
 struct HolderMessageReader {
     private let stream: any PeerStream
     private let waitsIfBusy: Bool
     private var isServed: Bool
 
-    /// Without `waits` a holder that serves others first is not waited for; `isServed` says that it has answered.
+    /// Creates a reader.
+    ///
+    /// `waitsIfBusy` controls whether to wait for a busy holder; `isServed` means it has already replied.
     init(_ stream: any PeerStream, waitsIfBusy: Bool = true, isServed: Bool = false) {
         self.stream = stream
         self.waitsIfBusy = waitsIfBusy
         self.isServed = isServed
     }
 
-    /// The next message, and its bytes as they crossed the link; nil when the holder sends no more.
+    /// Returns the next message and its size on the wire; nil at the end of the stream.
     ///
-    /// `waiting` is called each time that the holder says that it serves others first; behind its first answer that is
-    /// a message like others, and nobody expects it.
-    /// - Throws: `TransferError.busy` instead of waiting, `.malformedMessage`, what the stream throws.
+    /// `waiting` is called for each busy notice. After the holder's first reply, such a notice is returned like any
+    /// other message, and callers reject it.
+    ///
+    /// - Throws: `TransferError.busy` instead of waiting; `.malformedMessage`; the stream's errors.
     mutating func next(_ waiting: () -> Void) async throws -> (message: TransferMessage, bytes: Int)? {
         while let bytes = try await stream.receive() {
             let message = try TransferMessage(decoding: bytes)

@@ -6,32 +6,35 @@ internal import Synchronization
 internal import Tasks
 package import Transfer
 
-/// Fetches layers, parts of layers and manifests from the nodes that hold them, into the store of this node.
+/// Pulls layers, partial layers and manifests from their holders into this node's store.
 package final class LayerPuller: Sendable {
-    /// Holders that work for one pull at once: more add nothing on a link that three fill.
+    /// The maximum number of holders per pull; three already saturate a link.
     package static let holdersMax = 4
-    /// Entries of manifests that holders told of: few, as only those who read parts of layers ask.
+    /// The size of the manifest cache in entries; it is small because only partial pulls use it.
     private static let cachedEntriesMax = 100_000
 
     private let store: SnapshotStore
-    /// How long a holder is waited for.
+    /// The timeouts for holders.
     private let limits: TransferLimits
-    /// Manifests of layers that are not here, as far as holders have told of them lately.
+    /// Recently fetched manifests of layers that are not on this node.
     private let manifestCache = Mutex(LayerManifestCache(entriesMax: cachedEntriesMax))
 
-    /// Several pullers of one store take turns; each remembers for itself what holders told it.
+    /// Creates a puller.
+    ///
+    /// Pullers of one store never pull the same layer at once; each has its own manifest cache.
     package init(into store: SnapshotStore, limits: TransferLimits = TransferLimits()) {
         self.store = store
         self.limits = limits
     }
 
-    // MARK: What can be had
+    // MARK: Layers and manifests
 
-    /// Fetches a layer from its holders, whole and verified or not at all; a large one is durable a little later.
+    /// Pulls and verifies a layer atomically; a large layer becomes durable shortly afterwards.
     ///
-    /// Chunks that this node has, in whatever layer, are not fetched; what an earlier pull had brought is kept, also over
-    /// a restart. Of several pulls of one layer at once, one works and the others wait for it.
-    /// - Throws: `PullFailure` when the holders do not give all of it, `SnapshotError` when the disk refuses,
+    /// Chunks that exist in any local layer are not fetched, and an interrupted pull is resumed, even after a restart.
+    /// Concurrent pulls of one layer wait for the first.
+    ///
+    /// - Throws: `PullFailure` if the holders do not send all of it; `SnapshotError` for disk errors;
     ///   `CancellationError`.
     package func pull(
         _ id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
@@ -40,9 +43,9 @@ package final class LayerPuller: Sendable {
         manifestCache.withLock { $0.remove(id) }
     }
 
-    /// Fetches a part of a layer from holders of the whole, as a layer of its own; the whole is not here afterwards.
+    /// Pulls part of a layer from holders of the whole layer, and stores it as a separate layer.
     ///
-    /// In all else as for a whole layer.
+    /// Otherwise it behaves like the pull of a whole layer.
     package func pull(
         _ part: LayerPart, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws {
@@ -51,9 +54,9 @@ package final class LayerPuller: Sendable {
         }
     }
 
-    /// What a layer holds, asked of its holders unless they have been asked lately: nothing of it is stored.
+    /// Returns a layer's manifest from the cache or from its holders, without storing the layer.
     ///
-    /// - Throws: `PullFailure` when none gives it, `CancellationError`.
+    /// - Throws: `PullFailure` if no holder sends it; `CancellationError`.
     package func manifest(
         of id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
     ) async throws -> LayerManifest {
@@ -65,7 +68,7 @@ package final class LayerPuller: Sendable {
         return answer.manifest
     }
 
-    /// Calls `pull` with the directory of layer `id` unless the layer is here, or comes by another pull.
+    /// Calls `pull` with the staging directory of layer `id`, unless the layer exists or another pull delivers it.
     private func pullOnce(_ id: Digest, _ pull: (_ directory: String) async throws -> Void) async throws {
         while true {
             if store.contains(id) { return }
@@ -78,7 +81,7 @@ package final class LayerPuller: Sendable {
         do {
             try await pull(directory)
         } catch let error as SnapshotError {
-            // A full disk is not helped by half a layer.
+            // Remove the partial layer, since the disk may be full.
             FileTree.remove(directory)
             throw error
         }
@@ -86,7 +89,7 @@ package final class LayerPuller: Sendable {
 
     // MARK: One pull
 
-    /// Pulls layer `id`, or the part of it, into `directory` and puts it in its place.
+    /// Pulls layer `id`, or part of it, into `directory`, and moves it into the store.
     private func pull(
         _ id: Digest, _ part: LayerPart?, from holders: [LayerHolder], in directory: String,
         _ observer: PullObserver
@@ -110,7 +113,7 @@ package final class LayerPuller: Sendable {
             async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
             var (missing, old) = try await BlockingThread.runPooled { [self] in try reuseLocalChunks(target, observer) }
             if let idle = first, ContinuousClock.now - answered > limits.servedIdle / 2 {
-                // The holder may be about to end a stream on which nothing was asked for that long.
+                // The holder's idle timeout for this stream may be about to expire.
                 idle.stream.reset()
                 candidates.insert(idle.holder, at: 0)
                 first = nil
@@ -145,14 +148,14 @@ package final class LayerPuller: Sendable {
         }
     }
 
-    /// Fetches what is new of changed chunks from the first holder; returns the ordinals that are stored now.
+    /// Fetches deltas of changed chunks from the first holder; returns the ordinals that were stored.
     ///
-    /// When it does not work, also with a holder that knows nothing of patches or outlines, the pull does without.
+    /// If the holder fails, the pull continues with whole chunks.
     private func fetchChanges(
         _ delta: any ChangePull, _ old: DeltaBases, _ first: inout (holder: LayerHolder, stream: any PeerStream)?,
         _ candidates: inout [LayerHolder], _ observer: PullObserver
     ) async throws -> Set<Int> {
-        // Those that were removed meanwhile are read in vain, which costs their bytes.
+        // If a base layer was removed meanwhile, its chunks are transferred in full.
         let layers = old.layers.filter { (try? store.pin([$0])) != nil }
         defer { store.unpin(layers) }
         if first == nil, let holder = candidates.first, let stream = try? await holder.open() {
@@ -160,7 +163,7 @@ package final class LayerPuller: Sendable {
         }
         guard let current = first else { return [] }
         let stored = Mutex<Set<Int>>([])
-        // Rather whole chunks from a holder that serves now.
+        // Whole chunks from an available holder are faster than waiting for a busy one.
         let waitsIfBusy = !candidates.contains(where: \.isKnown)
         do {
             try await delta.run(
@@ -184,7 +187,7 @@ package final class LayerPuller: Sendable {
         return stored.withLock { $0 }
     }
 
-    /// The manifest that an earlier pull got.
+    /// Reads the manifest that an interrupted pull left, if any.
     private func stagedManifest(_ id: Digest, in directory: String) -> LayerManifest? {
         guard let bytes = try? LayerDirectory(path: directory + "/layer").encodedManifest(of: id) else { return nil }
         return try? LayerManifest(decoding: bytes)
@@ -196,7 +199,7 @@ package final class LayerPuller: Sendable {
         return target
     }
 
-    /// Finds what is here already; returns the ordinals of what is not, and what they may have been before.
+    /// Reuses local chunks; returns the ordinals that are still missing, and their delta bases.
     private func reuseLocalChunks(
         _ target: PulledLayer, _ observer: PullObserver
     ) throws -> (missing: [Int], old: DeltaBases) {
@@ -212,9 +215,9 @@ package final class LayerPuller: Sendable {
         return (isPresent.indices.filter { !isPresent[$0] }, DeltaBases(local, of: target, in: store))
     }
 
-    /// Asks one holder after the other for the manifest; those that were asked are taken from `candidates`.
+    /// Requests the manifest from each holder in turn, removing those tried from `candidates`.
     ///
-    /// One that serves others first is waited for when no other is left that is known to hold the layer.
+    /// It waits for a busy holder only if no other known holder is left.
     private func askManifest(
         of id: Digest, from candidates: inout [LayerHolder], asked: Int, _ observer: PullObserver
     ) async throws -> (manifest: LayerManifest, holder: LayerHolder, stream: any PeerStream) {
@@ -275,7 +278,7 @@ package final class LayerPuller: Sendable {
 }
 
 extension ReceivedPack {
-    /// The pack's bytes, as many as it says.
+    /// Returns the pack's decompressed bytes, and verifies their length.
     package func plainParts() throws(TransferError) -> [ArraySlice<UInt8>] {
         switch coding {
         case .plain: return parts

@@ -3,7 +3,7 @@ internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// Chunks that a layer lacks and other layers of this node have.
+/// The missing chunks of a layer that exist in other local layers.
 struct LocalChunks: Sendable {
     struct Source: Sendable {
         var ordinal: Int
@@ -11,10 +11,10 @@ struct LocalChunks: Sendable {
         var place: ChunkTable.Place
     }
 
-    /// In the order of layers and files, so that neighbours are read together.
+    /// Sorted by layer and file, so that adjacent chunks are read together.
     let sources: [Source]
 
-    /// Looks for the chunks of `table` that `isMissing` in the indexes of the layers that were made or used last.
+    /// Looks up the missing chunks of `table` in the indexes of the most recently used layers.
     init(_ table: ChunkTable, isMissing: [Bool], in store: SnapshotStore) throws {
         var wanted = table.chunks.indices.filter { isMissing[$0] }
             .map { (key: ChunkIndexFile.key(table.chunks[$0].digest), ordinal: $0) }.sorted { $0.key < $1.key }
@@ -38,15 +38,13 @@ struct LocalChunks: Sendable {
         }
     }
 
-    /// Copies the chunks into `target`, as far as they are what they should be.
-    ///
-    /// - Returns: the ordinals that are stored now, and the bytes of all of them.
+    /// Copies the chunks that match their digests into `target`; returns their ordinals and total size.
     func copy(
         to target: PulledLayer, in store: SnapshotStore
     ) throws(SnapshotError) -> (ordinals: [Int], bytes: Int64) {
         var batches: [ArraySlice<Source>] = []
         var start = 0
-        // As large as a pack, and of one layer.
+        // A batch is at most as large as a pack, and comes from one layer.
         var bytes = 0
         for index in sources.indices {
             let length = target.table.chunks[sources[index].ordinal].length
@@ -83,7 +81,7 @@ struct LocalChunks: Sendable {
         for source in sources where source.place.entry < manifest.entries.count {
             let length = target.table.chunks[source.ordinal].length
             let bytes = UnsafeMutableRawBufferPointer(rebasing: buffer[..<length])
-            // A hint that is wrong, or a damaged file: the chunk is pulled like any other.
+            // After a stale index entry or a damaged file, the chunk is pulled like any other.
             do throws(SnapshotError) { try reader.read(into: bytes, from: source.place) } catch { continue }
             let ordinal = source.ordinal
             if try chunks.store(ordinal, UnsafeRawBufferPointer(bytes)) { copied.append(ordinal) }

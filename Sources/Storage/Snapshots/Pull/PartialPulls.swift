@@ -3,12 +3,12 @@ internal import Glibc
 package import OCI
 internal import Synchronization
 
-/// Layers that come from peers: what has come of each, and whose turn it is to pull it.
+/// The unfinished pulls of a store: their data on disk, and a lock per layer.
 ///
-/// Each has a directory below `pulls`, which outlives the process, so that a pull goes on where another was cut off. Of
-/// several pulls of one layer at once, one works and the others wait for it.
+/// Each pull has a directory in `pulls` that survives restarts, so that an interrupted pull can resume. Concurrent
+/// pulls of one layer wait for the first.
 package final class PartialPulls: Sendable {
-    /// Those that wait for one pull, by ticket; resumed with whether it has ended.
+    /// The tasks that wait for one pull, by ticket.
     private typealias Waiting = [UInt64: CheckedContinuation<Bool, Never>]
 
     private struct State {
@@ -20,16 +20,17 @@ package final class PartialPulls: Sendable {
     private let root: String
     private let state = Mutex(State())
 
-    /// `root` is the store's.
+    /// Creates the registry for the store at `root`.
     init(root: String) { self.root = root }
 
-    /// Where the layer's bytes are collected; there is no directory before the first.
+    /// Returns the directory of a layer's pull, which need not exist yet.
     func path(of layer: Digest) -> String { root + "/pulls/" + layer.hex }
 
-    // MARK: Turns
+    // MARK: Locking
 
-    /// False when nobody else pulls the layer, and this caller is now the one who does, until `end`; true when another's
-    /// pull ended, or the task was cancelled.
+    /// Returns false if the caller has acquired the layer's lock, which it must release with `end`.
+    ///
+    /// Returns true after another pull of the layer has ended, or if the task was cancelled.
     func waitForRunningPull(_ layer: Digest) async -> Bool {
         let ticket = state.withLock { state in
             state.lastTicket += 1
@@ -42,7 +43,7 @@ package final class PartialPulls: Sendable {
                         state.pulls[layer] = [:]
                         return false
                     }
-                    // A cancellation from here on finds the entry.
+                    // A later cancellation finds the entry.
                     if Task.isCancelled { return true }
                     state.pulls[layer]?[ticket] = continuation
                     return nil
@@ -55,16 +56,16 @@ package final class PartialPulls: Sendable {
         }
     }
 
-    /// Ends the caller's turn and wakes those that wait for it.
+    /// Releases the layer's lock and wakes the waiting tasks.
     func end(_ layer: Digest) {
         let waiting = state.withLock { $0.pulls.removeValue(forKey: layer) }
         guard let waiting else { preconditionFailure("a pull of layer \(layer) ended without having started") }
         for continuation in waiting.values { continuation.resume(returning: true) }
     }
 
-    // MARK: What is on the disk
+    // MARK: Data on disk
 
-    /// Layers that have come in part, their directories, and whether they are on their way.
+    /// Lists the partly pulled layers, their directories, and whether a pull is running.
     package func list() throws -> [(layer: Digest, path: String, isInUse: Bool)] {
         let directory = root + "/pulls"
         return try FileDescriptor.directory(directory).names(directory).compactMap { name in
@@ -73,9 +74,9 @@ package final class PartialPulls: Sendable {
         }
     }
 
-    /// Drops what has come of a layer unless a pull goes on with it; returns whether it is gone.
+    /// Removes a partly pulled layer unless a pull is running; returns whether it was removed.
     package func remove(_ layer: Digest) -> Bool {
-        // Taken out of the way under the lock, so that no pull begins with half of it.
+        // Rename under the lock, so that no pull starts on a half-deleted directory.
         let trash = state.withLock { state -> String? in
             guard state.pulls[layer] == nil else { return nil }
             state.lastTicket += 1

@@ -3,11 +3,11 @@ internal import OCI
 internal import Tasks
 internal import Transfer
 
-/// Fetches changed chunks from a holder that has their old versions too, compressed with these as zstd's prefix.
+/// Fetches changed chunks as zstd patches against their old versions, from a holder that has those too.
 ///
-/// A new release of a program moves addresses all over its file, so that few pieces stay equal but most bytes do.
+/// A new release of a binary shifts addresses throughout the file, so few pieces stay equal although most bytes do.
 struct PatchPull: ChangePull {
-    /// Requests that are under way: the holder compresses one while this side stores the other.
+    /// The number of requests in flight: the holder compresses one while this node stores the other.
     private static let requestsMax = 2
 
     private let target: PulledLayer
@@ -15,7 +15,7 @@ struct PatchPull: ChangePull {
     private let batches: [ChangedChunks]
     private let coder = ZstdCoder()
 
-    /// Nil when there is not enough to gain.
+    /// Returns nil if the gain would be too small.
     init?(_ missing: [Int], of target: PulledLayer, _ old: DeltaBases, part: LayerPart?) {
         self.target = target
         self.part = part
@@ -47,14 +47,14 @@ struct PatchPull: ChangePull {
                 let ordinals = try await BlockingThread.runPooled { try self.store(batch, pack, in: store) }
                 stored(ordinals)
                 let bytes = ordinals.reduce(0) { $0 + target.table.chunks[$1].length }
-                // A patch does not tell new bytes from old ones: its length stands for the new ones.
+                // A patch does not separate new bytes from old ones, so its length is counted as new.
                 observer.received(holder, Int64(pack.encodedBytes), Int64(pack.encodedBytes))
                 observer.deduplicated(Int64(max(0, bytes - pack.encodedBytes)))
             }
         }
     }
 
-    /// Nil when the holder cannot read the base.
+    /// Receives a patch; returns nil if the holder cannot read the base.
     private func pack(_ number: Int, _ messages: inout HolderMessageReader, _ reportProgress: ProgressReport) async throws -> ReceivedPack?
     {
         var assembler = PackAssembler()
@@ -70,7 +70,9 @@ struct PatchPull: ChangePull {
         throw TransferError.endedEarly
     }
 
-    /// Wrong chunks are nobody's lie: the old files of either side may be damaged.
+    /// Applies a patch.
+    ///
+    /// A mismatch is not blamed on the holder, because the old files on either side may be damaged.
     private func store(_ batch: ChangedChunks, _ pack: ReceivedPack, in store: SnapshotStore) throws -> [Int] {
         guard pack.coding == .zstd else { return try pack.bytes.withUnsafeBytes { try self.store(batch, $0) } }
         let stored = try coder.decode(pack.bytes, count: batch.bytes, prefixBytes: batch.base.bytes) { prefix in
@@ -97,7 +99,7 @@ struct PatchPull: ChangePull {
 }
 
 extension SnapshotStore {
-    /// Fills `buffer` with the bytes of a base, which nobody has checked; false when its layer is not here or lacks them.
+    /// Fills `buffer` with the unverified bytes of a base; returns false if its layer is missing or lacks them.
     func read(_ base: PatchBase, into buffer: UnsafeMutableRawBufferPointer) -> Bool {
         guard (try? pin([base.layer])) != nil else { return false }
         defer { unpin([base.layer]) }

@@ -3,13 +3,13 @@ internal import Synchronization
 internal import Tasks
 internal import Transfer
 
-/// Carries out a `PullPlan`: streams to holders, checks on threads of their own.
+/// Executes a `PullPlan`: manages the streams to holders, and verifies packs on other threads.
 final class PullRun: Sendable {
-    /// How often silent holders are looked for.
+    /// The interval between checks for stalled holders.
     private static let checkInterval = Duration.milliseconds(500)
-    /// Packs of one holder that are checked or wait for it; together with what the stream buffers this bounds its memory.
+    /// The maximum number of a holder's packs in verification; with the stream's buffer, this bounds memory.
     ///
-    /// More than there are processors here, so that none waits for the next pack to come whole.
+    /// It is large enough that no CPU has to wait for the next pack to arrive.
     private static let checksMax = 4
 
     private struct Session {
@@ -21,11 +21,11 @@ final class PullRun: Sendable {
     private struct State {
         var plan: PullPlan
         var sessions: [Int: Session] = [:]
-        /// The disk's error, which no holder can mend.
+        /// A local error, such as a full disk, that no other holder can fix.
         var failure: (any Error)?
         var isOver: Bool
         var reason = "no known holder"
-        /// Why holders were dropped, which their streams do not say.
+        /// The reasons for dropping holders, which their streams do not report.
         var dropped: [Int: TransferError] = [:]
     }
 
@@ -35,7 +35,7 @@ final class PullRun: Sendable {
     }
 
     private let target: PulledLayer
-    /// Set when what is pulled is a part of the layer that is asked for.
+    /// Set for a partial pull.
     private let part: LayerPart?
     private let observer: PullObserver
     private let state: Mutex<State>
@@ -52,7 +52,7 @@ final class PullRun: Sendable {
 
     private var now: MonotonicInstant { .zero + (clock.now - start) }
 
-    /// Returns when all is stored.
+    /// Runs until all chunks are stored.
     func run(first: (holder: LayerHolder, stream: any PeerStream)?, others: [LayerHolder]) async throws {
         await withTaskCancellationHandler {
             await withTaskGroup(of: Ended.self) { group in
@@ -110,7 +110,7 @@ final class PullRun: Sendable {
         }
     }
 
-    /// Tells the plan and does what it orders, except checks, which it returns.
+    /// Passes an event to the plan and executes its effects, except verifications, which it returns.
     @discardableResult
     private func handle(_ event: PullPlan.Event) -> [PullPlan.Request] {
         let effects = state.withLock { $0.isOver ? [] : $0.plan.handle(event, at: now) }
@@ -129,7 +129,7 @@ final class PullRun: Sendable {
                 if reason == .lied { observer.sentCorruptData(session.holder) }
                 session.stream.reset()
             case .finished: stop(nil)
-            // Sessions that end make room for other holders.
+            // Other holders are started when sessions end.
             case .starved: break
             }
         }
@@ -168,7 +168,7 @@ final class PullRun: Sendable {
                 return (state.isOver, state.plan.works(number), why)
             }
             if !isOver {
-                // One that the plan has dropped is not expected to send anything; if it lied, that has been told.
+                // Ignore messages from a dropped holder; any corruption has already been reported.
                 if works, let error = error as? TransferError, error.isLie { observer.sentCorruptData(holder.id) }
                 observer.failed(holder.id, why)
             }
@@ -189,7 +189,8 @@ final class PullRun: Sendable {
                 }
                 observer.received(holder, Int64(pack.plainBytes), Int64(pack.encodedBytes))
                 for request in handle(.arrived(number, request: pack.request)) {
-                    // Before one is waited for, which may fail: a pack that nobody checks would be missing for ever.
+                    // Start the check before awaiting another, which may throw: an unchecked pack would be missing
+                    // forever.
                     checks.addTask { try await self.check(pack, request, number) }
                     running += 1
                     if running > Self.checksMax {

@@ -5,18 +5,17 @@ internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// A layer that comes from peers, in a directory of its own below `pulls`.
+/// A layer that is being pulled, in its own directory in `pulls`.
 ///
-/// Chunks are stored where they belong, checked, in any order and from several threads. The directory outlives the
-/// process: what is in it is hashed again when the pull goes on, so that a torn write is seen and nobody has to keep a
-/// list of what is there.
+/// Chunks are verified and written in place, in any order and from several threads. The directory survives restarts. A
+/// resumed pull hashes its content again, which detects torn writes and needs no separate progress record.
 final class PulledLayer: Sendable {
     let manifest: LayerManifest
     let table: ChunkTable
     let layer: LayerDirectory
-    /// Nothing of it was here before: whatever has a name was made by this object.
+    /// Whether the directory is new, so that this object created every file in it.
     let isFresh: Bool
-    /// Entries whose metadata have been set, when their only chunk was stored.
+    /// The entries whose metadata was set when their only chunk was stored.
     private let settled: Mutex<[Bool]>
 
     /// Receives the checksums of verified chunks.
@@ -34,14 +33,14 @@ final class PulledLayer: Sendable {
         try builder.makeDirectories()
     }
 
-    /// Says durably that the layer is not on the disk yet, unless it is so small that it is synced before it is in place.
+    /// Durably marks the layer as unsynced, unless it is small enough to be synced before it is published.
     func mark(_ disk: DiskCalls) throws(SnapshotError) {
         if !LayerDirectory.isSyncedSingly(manifest) { try layer.markUnsynced(disk) }
     }
 
-    // MARK: What is there
+    // MARK: Resuming
 
-    /// Ordinals of the chunks that are here and right, at each of their places.
+    /// Returns, by ordinal, whether each chunk is present and correct at all of its locations.
     func present() throws(SnapshotError) -> [Bool] {
         guard !isFresh else { return [Bool](repeating: false, count: table.chunks.count) }
         var places: [[(ordinal: Int, offset: Int64)]] = Array(repeating: [], count: manifest.entries.count)
@@ -59,7 +58,7 @@ final class PulledLayer: Sendable {
         return found.withLock { $0 }
     }
 
-    /// Which chunks of a file are not what they should be.
+    /// Returns the ordinals of a file's chunks that are missing or corrupt.
     private func missing(
         _ entry: Int, _ chunks: [(ordinal: Int, offset: Int64)]
     ) throws(SnapshotError) -> [Int] {
@@ -72,7 +71,7 @@ final class PulledLayer: Sendable {
         } catch { return all }
         var status = stat()
         guard fstat(file.number, &status) == 0, status.st_mode & S_IFMT == S_IFREG else { return all }
-        // One that is too short is filled up in the end; one that is too long is not ours.
+        // A short file is extended by `finish`; a file that is too long is not from this pull.
         guard Int64(status.st_size) <= size, size > Int64(ChunkedContent.blockBytes) || Int64(status.st_size) == size
         else { return all }
         let longest = chunks.reduce(0) { max($0, table.chunks[$1.ordinal].length) }
@@ -89,13 +88,13 @@ final class PulledLayer: Sendable {
         return missing
     }
 
-    /// False when the file has a hole there, or ends: nothing has come for it.
+    /// Reads a chunk; returns false if the file ends or has a hole there.
     private static func fill(
         _ bytes: UnsafeMutableRawBufferPointer, from file: FileDescriptor, at offset: Int64, size: Int64,
         _ entry: LayerEntry
     ) throws(SnapshotError) -> Bool {
         guard offset + Int64(bytes.count) <= size else { return false }
-        // A whole chunk in a hole has not come: a chunk has no block of zeros at its start.
+        // A chunk never starts with a block of zeros, so one that lies entirely in a hole was not received.
         if bytes.count >= ChunkedContent.blockBytes {
             let data = try FileContent.nextData(of: file, from: offset, size: size, entry.path)
             guard data.lowerBound < offset + Int64(bytes.count) else { return false }
@@ -105,9 +104,9 @@ final class PulledLayer: Sendable {
 
     // MARK: Storing
 
-    /// Checks and stores the chunks of `ranges`, whose bytes are one behind the other in `parts`.
+    /// Verifies and stores the chunks of `ranges`, whose bytes are concatenated in `parts`.
     ///
-    /// - Returns: the first ordinal whose bytes are not the chunk's; nil when all are right. Those before it are stored.
+    /// - Returns: the ordinal of the first corrupt chunk, or nil. The chunks before it are stored.
     func store(_ ranges: [Range<Int>], _ parts: [ArraySlice<UInt8>]) throws(SnapshotError) -> Int? {
         var storing = try ChunkStoring(self, ranges)
         for part in parts {
@@ -119,7 +118,9 @@ final class PulledLayer: Sendable {
         return nil
     }
 
-    /// Stores chunks that are at hand whole, best in the layer's order: neighbours share open files and directories.
+    /// Stores complete chunks.
+    ///
+    /// Layer order is fastest, because adjacent chunks share open files and directories.
     struct WholeChunks: ~Copyable {
         private let target: PulledLayer
         private var writer: ChunkWriter
@@ -129,7 +130,7 @@ final class PulledLayer: Sendable {
             writer = try ChunkWriter(target.manifest, at: target.layer.contentPath, isFresh: target.isFresh)
         }
 
-        /// Checks and stores one chunk; returns whether the bytes are the chunk's.
+        /// Verifies and stores one chunk; returns whether it matched its digest.
         mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
             guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
             target.checksums?.insert(bytes, for: target.table.chunks[ordinal].digest)
@@ -141,13 +142,13 @@ final class PulledLayer: Sendable {
         }
     }
 
-    /// Chunks on their way into the files.
+    /// Stores a sequence of chunks that arrives in arbitrary parts.
     private struct ChunkStoring: ~Copyable {
         private let target: PulledLayer
         private let ordinals: [Int]
         private var writer: ChunkWriter
         private var index = 0
-        /// Bytes of the chunk that have come in earlier parts, and their hash.
+        /// The number of bytes of the current chunk that earlier parts contained.
         private var done = 0
         private var hasher = DigestHasher()
         private var checksum: UInt32 = 0
@@ -158,9 +159,9 @@ final class PulledLayer: Sendable {
             writer = try ChunkWriter(target.manifest, at: target.layer.contentPath, isFresh: target.isFresh)
         }
 
-        /// Takes the next bytes; returns the ordinal of a chunk that they are not.
+        /// Consumes the next bytes; returns the ordinal of a corrupt chunk, if any.
         ///
-        /// A chunk that ends in a later part is written before it is known to be right: nothing counts before its end.
+        /// A chunk that spans parts is written before it is verified, but does not count as stored until then.
         mutating func take(_ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Int? {
             var position = 0
             while position < bytes.count, index < ordinals.count {
@@ -191,7 +192,7 @@ final class PulledLayer: Sendable {
         }
     }
 
-    /// Makes all that has no content of its own and sets all metadata; every chunk is stored.
+    /// Creates the entries without content and sets all metadata, once every chunk is stored.
     func finish() throws(SnapshotError) {
         let done = settled.withLock { $0 }
         var builder = try LayerMaterializer(manifest, at: layer.contentPath)
@@ -204,7 +205,7 @@ final class PulledLayer: Sendable {
     }
 }
 
-/// Writes chunks into the files of a layer that is being pulled, best in the layer's order.
+/// Writes chunks into the files of a layer that is being pulled; layer order is fastest.
 private struct ChunkWriter: ~Copyable {
     private let manifest: LayerManifest
     private let isFresh: Bool
@@ -217,7 +218,7 @@ private struct ChunkWriter: ~Copyable {
         builder = try LayerMaterializer(manifest, at: path)
     }
 
-    /// Writes a piece of the chunk at `place`, `offset` bytes behind its start.
+    /// Writes a piece of the chunk at `place`, `offset` bytes after its start.
     mutating func write(
         _ bytes: UnsafeRawBufferPointer, at place: ChunkTable.Place, _ offset: Int64
     ) throws(SnapshotError) {
@@ -225,12 +226,12 @@ private struct ChunkWriter: ~Copyable {
         try file.write(bytes, at: place.offset + offset, manifest.entries[place.entry].displayPath)
     }
 
-    /// The chunk at `place` is written and right; returns whether its file is whole now, metadata included.
+    /// Completes the verified chunk at `place`; returns whether that completed its file, including metadata.
     mutating func complete(_ place: ChunkTable.Place) throws(SnapshotError) -> Bool {
         let entry = manifest.entries[place.entry]
         guard case .file(let size, let content) = entry.kind, content.pieces.isEmpty else { return false }
         let file = try open(place.entry)
-        // What a damaged layer had behind it.
+        // A damaged layer may have extra bytes at the end.
         if !isFresh, ftruncate(file.number, off_t(size)) != 0 { throw .last("ftruncate", entry.displayPath) }
         try LayerMaterializer.setMetadata(of: entry, on: file, isNew: isFresh)
         return true
@@ -238,7 +239,7 @@ private struct ChunkWriter: ~Copyable {
 
     private mutating func open(_ entry: Int) throws(SnapshotError) -> FileDescriptor {
         if let file, file.entry == entry { return file.descriptor }
-        // Closed before the next one is opened.
+        // Close the previous file before opening the next.
         file = nil
         let descriptor = try builder.openFile(manifest.entries[entry])
         file = (entry, descriptor)

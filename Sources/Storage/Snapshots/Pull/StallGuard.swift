@@ -2,10 +2,10 @@ internal import ClusterModel
 internal import Synchronization
 internal import Transfer
 
-/// Is told each sign of progress that a peer gives.
+/// A callback for each sign of progress from a peer.
 typealias ProgressReport = @Sendable (ProgressWatch.Sign) -> Void
 
-/// Runs an exchange; resets its stream and throws `failure` when the peer stalls by `limits`.
+/// Runs an exchange; if the peer stalls according to `limits`, resets the stream and throws `failure`.
 func withStallGuard<Value: Sendable>(
     on stream: any PeerStream, _ limits: TransferLimits, failure: TransferError,
     _ body: @escaping @Sendable (_ reportProgress: @escaping ProgressReport) async throws -> Value
@@ -29,9 +29,9 @@ func withStallGuard<Value: Sendable>(
     }
 }
 
-/// A `ProgressWatch` on this process's clock, which several tasks tell.
+/// A thread-safe `ProgressWatch` on the process's clock.
 private final class ProgressMonitor: Sendable {
-    /// Looking more often than this costs more than it finds.
+    /// More frequent checks would only cost CPU time.
     private static let checkIntervalMin = Duration.milliseconds(1)
 
     private let clock = ContinuousClock()
@@ -47,7 +47,7 @@ private final class ProgressMonitor: Sendable {
         watch.withLock { $0.note(sign, at: now) }
     }
 
-    /// Nil when the peer has stalled.
+    /// Returns nil if the peer has stalled.
     func timeUntilNextCheck() -> Duration? {
         let now = now
         return watch.withLock { watch in

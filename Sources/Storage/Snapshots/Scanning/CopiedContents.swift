@@ -2,15 +2,17 @@ package import ClusterModel
 internal import Glibc
 internal import Transfer
 
-/// Contents of files that were copied from layers into a work snapshot: its commit does not read and hash them again.
+/// The known content of files copied from layers into an active snapshot, so that the commit need not hash them again.
 ///
-/// Its owner has to tell it of every regular file that gets content in that snapshot, or drop it.
+/// The owner must record every regular file that is written in that snapshot, or discard this value.
 package struct CopiedContents: Sendable {
-    /// A regular file that a copy has made; paths lead from the root through directories only, without a leading slash.
+    /// A copied regular file.
+    ///
+    /// Paths are relative to the root and contain no symbolic links.
     package struct Copy: Sendable {
         package let source: [UInt8]
         package let target: [UInt8]
-        /// Bytes of the source.
+        /// The size of the source.
         package let size: Int64
 
         package init(source: [UInt8], target: [UInt8], size: Int64) {
@@ -22,11 +24,11 @@ package struct CopiedContents: Sendable {
 
     package init() {}
 
-    /// Notes the files of one copy from `chain`, whose layers the caller holds, in the order in which they were made.
+    /// Records the files of one copy from `chain` in creation order; the caller must have pinned its layers.
     ///
     /// The copies keep the digests of their sources, so a copy of a damaged file is detected as damaged too.
     ///
-    /// - Throws: `SnapshotError` when a manifest cannot be read, `.corruptLayer` when a source has the wrong size.
+    /// - Throws: `SnapshotError` if a manifest cannot be read; `.corruptLayer` if a source has the wrong size.
     package mutating func add(_ copies: [Copy], from chain: LayerChain, in store: SnapshotStore) throws {
         let tree = try store.tree(of: chain)
         for copy in copies {

@@ -3,28 +3,30 @@ internal import Glibc
 internal import OCI
 package import Transfer
 
-/// All that the directory of a cache mount holds, as a manifest, and where the content of its files can be read.
+/// The content of a cache mount's directory as a manifest, with the locations of its files.
 ///
-/// Times, owners, attributes, hard links and whiteouts count, also those of the directory itself. Sockets are left out.
+/// Times, owners, attributes, hard links and whiteouts are included, also for the directory itself. Sockets are
+/// omitted.
 package struct DirectoryScan: Sendable {
-    /// The node's own notes on a directory begin like this, and are no part of its content.
+    /// The prefix of the node's own attributes on the directory, which are not part of its content.
     private static let attributePrefix = Array("trusted.peerbuild.".utf8)
-    /// Scans of a directory in use until two in a row are equal, and so show the tree as it was at one instant.
+    /// The maximum number of scans of a directory in use; two equal scans in a row show a consistent state.
     private static let passesMax = 4
 
-    /// The tree that was found.
     package let manifest: LayerManifest
-    /// Give them to the next scan of the same directory, which then reads only files that have changed.
+    /// The digests for the next scan of the same directory, which then reads only changed files.
     package let digests: FileDigests
     /// The device and inode numbers of its regular files.
     package let inodes: Set<SIMD2<UInt64>>
     let files: FileLocations
 
-    /// Reads a directory; the limits are checked before any file is read.
+    /// Scans a directory; the limits are checked before any file is read.
     ///
-    /// If steps may write to it meanwhile, `spool` names an empty directory that gets a copy of each file that is not
-    /// `known`. Files that vanish during such a scan are left out.
-    /// - Throws: `SnapshotError.unsupported` beyond a limit, once `isStopped`, and for a file that no layer can hold.
+    /// If steps may write to it meanwhile, `spool` names an empty directory that receives a copy of each file that is
+    /// not `known`. Files that vanish during such a scan are omitted.
+    ///
+    /// - Throws: `SnapshotError.unsupported` if a limit is exceeded, `isStopped` is true, or a layer cannot store a
+    ///   file.
     package init(
         of path: String, known: FileDigests, spool: String? = nil, bytesMax: Int64 = .max, entriesMax: Int = .max,
         isStopped: @escaping @Sendable () -> Bool

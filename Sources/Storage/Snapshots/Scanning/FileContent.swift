@@ -3,16 +3,16 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Reads files piece by piece, without touching holes.
+/// Reads and copies files, skipping their holes.
 enum FileContent {
-    /// Bytes a read: large enough for the hash to run at the speed of memory.
+    /// The read size; it is large enough for hashing at full speed.
     static let bufferBytes = 512 << 10
-    /// A file up to this size is read whole: asking for its holes would cost more than reading them.
+    /// Files up to this size are read completely, because querying their holes would cost more than reading them.
     private static let denseBytesMax: Int64 = 64 << 10
 
-    /// The content of a file of `size` bytes, cut into chunks and hashed in one pass.
+    /// Splits a file of `size` bytes into chunks and hashes them in one pass.
     ///
-    /// - Throws: `.unsupported` when it has another size, since someone writes to it.
+    /// - Throws: `.unsupported` if the file shrinks while it is read.
     static func chunked(
         _ file: FileDescriptor, size: Int64, _ path: [UInt8],
         hashing hashRanges: @escaping ContentCutter.HashRanges = ContentCutter.hash
@@ -37,14 +37,14 @@ enum FileContent {
         return cutter.finish()
     }
 
-    /// The next stretch of data at or after `position`; empty at `size` when only a hole follows.
+    /// Returns the next data range at or after `position`; an empty range at `size` if only a hole follows.
     static func nextData(
         of file: FileDescriptor, from position: Int64, size: Int64, _ path: [UInt8]
     ) throws(SnapshotError) -> Range<Int64> {
         try SnapshotError.converting(file.nextData(from: position, size: size, name: display(path)))
     }
 
-    /// Copies `size` bytes by reference where the file system can, else all but the holes.
+    /// Copies `size` bytes, as a reflink if the file system supports it, and otherwise preserving holes.
     static func copy(
         from source: FileDescriptor, to target: FileDescriptor, size: Int64, _ path: [UInt8]
     ) throws(SnapshotError) {

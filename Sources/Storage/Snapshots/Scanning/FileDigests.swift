@@ -1,7 +1,7 @@
 internal import Glibc
 internal import Transfer
 
-/// Contents of files by what tells that a file is still the same: inode, size and both times.
+/// A cache of file digests, keyed by inode, size, mtime and ctime.
 package struct FileDigests: Sendable {
     struct Stamp: Hashable, Sendable {
         var device: UInt64
@@ -31,7 +31,7 @@ package struct FileDigests: Sendable {
     /// The device and inode numbers of the files.
     var inodes: Set<SIMD2<UInt64>> { Set(digests.keys.map { [$0.device, $0.inode] }) }
 
-    /// The digests of the files whose status last changed before a time, in Unix seconds.
+    /// Returns the digests of the files whose ctime is before `seconds`, in Unix time.
     func unchanged(since seconds: Int) -> FileDigests {
         var older = self
         older.digests = digests.filter { $0.key.changed[0] < seconds }

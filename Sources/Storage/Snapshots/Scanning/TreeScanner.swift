@@ -5,17 +5,17 @@ internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// Turns a directory on disk into the entries of a layer.
-///
-/// No link is followed.
+/// Scans a directory on disk into layer entries, without following symbolic links.
 struct TreeScanner {
     enum Form {
-        /// The upper directory of an overlay, unmounted: whiteouts and opaque marks have their meaning, and overlayfs'
-        /// other attributes are removed from the disk.
+        /// The upper directory of an unmounted overlay.
+        ///
+        /// Whiteouts and opaque markers are interpreted, and other overlayfs attributes are removed from the disk.
         case overlayUpper
-        /// Any directory.
+        /// An ordinary directory.
         case plain
-        /// Any directory that is made again from the layer: whiteouts stay, and overlayfs' attributes are an error.
+        /// A directory that will be recreated from the layer: whiteouts are kept, and overlayfs attributes are an
+        /// error.
         case exact
     }
 
@@ -25,37 +25,38 @@ struct TreeScanner {
     }
 
     let form: Form
-    /// Whether a path belongs to the layer; a directory that does not is not entered.
+    /// Selects the paths of the layer; excluded directories are not entered.
     var filter: (([UInt8], _ isDirectory: Bool) -> Bool)?
-    /// Why the scan should fail at an entry, if it should; no file has been read by then.
+    /// Returns a reason to fail the scan at an entry, or nil.
+    ///
+    /// It is called before any file is read.
     var rejectionReason: ((LayerEntry) -> String?)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
-    /// Contents known from the layers that files were copied from.
+    /// The known content of files that were copied from layers.
     var copied = CopiedContents()
     /// Receives the checksums of the chunks that are hashed.
     var checksums: ChecksumCache?
-    /// For a tree that is being written to: a directory to create, into which unknown files are copied before they are
-    /// read.
+    /// For a tree with concurrent writers: a directory to create, into which unknown files are copied before reading.
     ///
-    /// Paths that vanish during the scan are then left out.
+    /// Paths that vanish during the scan are then omitted.
     var spool: String?
     /// The copies in the `spool`.
     private(set) var spooled = FileLocations()
     private let began = time(nil)
 
     private(set) var entries: [LayerEntry] = []
-    /// Digests of all files of this scan, for the next.
+    /// The digests of all files in this scan, for the next scan.
     private(set) var digests = FileDigests()
-    /// Sockets, which no layer can hold.
+    /// The paths of sockets, which layers cannot store.
     private(set) var sockets: [[UInt8]] = []
-    /// Files that were read because no digest was known.
+    /// The number of files that were read because no digest was known.
     private(set) var filesRead = 0
-    /// Entries by inode, for files with several names.
+    /// The entries of hard-linked files, by inode.
     private var groups: [Inode: [Int]] = [:]
-    /// Files whose content is not known yet: they are read when all names are, on all processors.
+    /// The files whose content is unknown; they are read on all CPUs after the directory walk.
     private var unread: [Unread] = []
-    /// Entries that have the content of an unread file, another name of which was met before.
+    /// All entries that share each unread file.
     private var unreadNames: [FileDigests.Stamp: [Int]] = [:]
 
     private struct Unread: Sendable {
@@ -65,17 +66,17 @@ struct TreeScanner {
         var stamp: FileDigests.Stamp
     }
 
-    /// Longer files are hashed one after the other, each on all processors; shorter ones beside each other.
+    /// Larger files are hashed one at a time on all CPUs; smaller files are hashed in parallel.
     private static let largeBytes: Int64 = 16 << 20
 
     init(form: Form) { self.form = form }
 
     /// The `digests` that a later scan may rely on.
     ///
-    /// File times are coarse: a write right after a file was read may leave them as they were.
+    /// File times are coarse, so a write just after a file was read may not change them.
     var settledDigests: FileDigests { spool == nil ? digests : digests.unchanged(since: began - 1) }
 
-    /// Scans all below `root`; the root's own entry is the last one.
+    /// Scans everything below `root`; the root's own entry comes last.
     mutating func scan(_ root: FileDescriptor) throws(SnapshotError) {
         var pending: [[UInt8]] = [[]]
         while let path = pending.popLast() {
@@ -119,7 +120,7 @@ struct TreeScanner {
         guard spool != nil, error.isOfConcurrentChange else { throw error }
     }
 
-    /// Replaces the unread files by copies; returns the indices of the entries whose files are gone.
+    /// Replaces the unread files with copies; returns the indices of entries whose files have vanished.
     private mutating func copyUnread(of root: FileDescriptor, to spool: String) throws(SnapshotError) -> Set<Int> {
         try makeDirectory(spool)
         var (copies, vanished) = ([Unread](), Set<Int>())
@@ -138,7 +139,7 @@ struct TreeScanner {
             do throws(SnapshotError) {
                 try FileContent.copy(from: source, to: target, size: Int64(status.st_size), file.path)
             } catch {
-                // A file that was truncated meanwhile counts as far as it was copied.
+                // A file that was truncated meanwhile is used as far as it was copied.
                 guard case .unsupported = error else { throw error }
             }
             guard fstat(target.number, &status) == 0 else { throw .last("fstat", spool) }
@@ -151,7 +152,7 @@ struct TreeScanner {
         return vanished
     }
 
-    /// Scans one name; returns whether it is a directory to be entered.
+    /// Scans one name; returns whether it is a directory to enter.
     private mutating func scan(
         _ name: [UInt8], at path: [UInt8], in directory: FileDescriptor
     ) throws(SnapshotError) -> Bool {
@@ -176,7 +177,7 @@ struct TreeScanner {
         return type == S_IFDIR
     }
 
-    /// Whether a regular file surely has no extended attributes; opening it is quicker than a path through `/proc`.
+    /// Whether a regular file certainly has no extended attributes; opening it is faster than using a `/proc` path.
     private static func hasNoAttributes(_ name: [UInt8], in directory: FileDescriptor) -> Bool {
         let file = try? directory.open(entry: name.cString, O_RDONLY | O_NONBLOCK | O_NOFOLLOW, shown: "")
         return file.flatMap(ExtendedAttributes.exist) == false
@@ -207,7 +208,7 @@ struct TreeScanner {
             attributes: attributes, kind: kind)
     }
 
-    /// The file's content if it is known; else it is put down to be read.
+    /// Returns the file's content if it is known, and otherwise queues the file for reading.
     private mutating func file(at path: [UInt8], _ status: stat) -> LayerEntry.Kind {
         let size = Int64(status.st_size)
         if let content = copied.content(at: path, size: size) { return .file(size: size, content: content) }
@@ -216,7 +217,7 @@ struct TreeScanner {
             digests[stamp] = content
             return .file(size: size, content: content)
         }
-        // Of a file with several names only the first is read.
+        // A hard-linked file is read only once.
         if unreadNames[stamp] == nil {
             unread.append(Unread(entry: entries.count, path: path, size: size, stamp: stamp))
         }
@@ -224,7 +225,7 @@ struct TreeScanner {
         return .file(size: size, content: .empty)
     }
 
-    /// Reads, cuts and hashes what is not known.
+    /// Reads, chunks and hashes the queued files.
     private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) {
         filesRead = unread.count
         guard !unread.isEmpty else { return }
@@ -238,7 +239,7 @@ struct TreeScanner {
             contents.withLock { $0[index] = content }
         }
         let small = files.indices.filter { files[$0].size < Self.largeBytes }
-        // A few files at a time: one of a hundred bytes is not worth a turn.
+        // Batch small files to amortise the cost of dispatching.
         let batch = 16
         try ParallelWork.forEach((small.count + batch - 1) / batch) { turn throws(SnapshotError) in
             for index in small[(turn * batch)..<min(small.count, (turn + 1) * batch)] {
@@ -259,7 +260,7 @@ struct TreeScanner {
         try SnapshotError.converting(directory.readLink(split(path).name.cString, shown: display(path)))
     }
 
-    /// The attributes that belong to the layer, and whether overlayfs' opaque mark is set.
+    /// Reads the attributes that belong in the layer, and whether overlayfs' opaque marker is set.
     private func attributes(
         at procPath: [UInt8], _ path: [UInt8]
     ) throws(SnapshotError) -> (attributes: [ExtendedAttribute], isOpaque: Bool) {
@@ -283,7 +284,7 @@ struct TreeScanner {
         return (kept.sorted(), isOpaque)
     }
 
-    /// Makes all but the first name, in path order, of each inode a hard link to the first.
+    /// Turns all but the first path of each inode into hard links to the first.
     private mutating func linkGroups() {
         for indices in groups.values where indices.count > 1 {
             let sorted = indices.sorted { entries[$0].path.lexicographicallyPrecedes(entries[$1].path) }

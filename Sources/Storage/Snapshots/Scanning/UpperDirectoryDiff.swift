@@ -3,11 +3,11 @@ internal import Files
 internal import Glibc
 internal import Transfer
 
-/// What was written over a chain of layers, as overlayfs has left it, on its way into the form of a layer.
+/// Converts the upper directory of an overlay into a layer.
 ///
-/// Entries and the files in the upper directory are changed together: after each step they say the same.
+/// Each operation updates the entries and the files together, so that they stay consistent.
 struct UpperDirectoryDiff: ~Copyable {
-    /// Without the root directory.
+    /// The entries, without the root directory.
     private(set) var entries: [LayerEntry]
     /// The upper directory itself.
     let root: LayerEntry
@@ -15,7 +15,7 @@ struct UpperDirectoryDiff: ~Copyable {
     private let upper: FileDescriptor
     private let lowers: LayerStack
 
-    /// Reads the upper directory at `path`, which is not mounted any more.
+    /// Scans the upper directory at `path`, which must be unmounted.
     init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache) throws {
         let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
@@ -29,7 +29,7 @@ struct UpperDirectoryDiff: ~Copyable {
         self.lowers = lowers
     }
 
-    /// Removes sockets from the disk; one that hides something below becomes a whiteout.
+    /// Removes sockets from the disk; a socket that hides a lower entry becomes a whiteout.
     mutating func removeSockets() throws(SnapshotError) {
         for path in sockets {
             let (parent, name) = split(path)
@@ -45,9 +45,9 @@ struct UpperDirectoryDiff: ~Copyable {
         }
     }
 
-    /// Takes overlayfs' opaque marks away, and puts a whiteout for each name that they hid.
+    /// Replaces overlayfs' opaque markers with a whiteout for each name that they hid.
     ///
-    /// `tree` is that of the chain, and asked for only when there are such marks.
+    /// `tree` returns the lower chain's tree, and is called only if there are such markers.
     mutating func expandOpaqueDirectories(over tree: () throws -> MergedTree) throws {
         let marked = entries.filter { $0.kind == .directory(isOpaque: true) }
         guard !marked.isEmpty else { return }
@@ -71,7 +71,7 @@ struct UpperDirectoryDiff: ~Copyable {
         try restoreTimes(of: touched)
     }
 
-    /// Sets the times of directories again in which this value made or removed something.
+    /// Restores the times of directories in which entries were created or removed.
     private func restoreTimes(of touched: Set<[UInt8]>) throws(SnapshotError) {
         guard !touched.isEmpty else { return }
         for entry in entries where entry.isDirectory && touched.contains(entry.path) {
@@ -79,17 +79,17 @@ struct UpperDirectoryDiff: ~Copyable {
         }
     }
 
-    /// Drops what overlayfs copied up and nobody changed: files that were moved away and back or opened for writing, and
-    /// directories with nothing in them, all as below.
+    /// Removes entries that overlayfs copied up but that are identical to the lower layers.
     ///
-    /// Files with several names in this layer stay: that they are one file is a change.
+    /// Examples are files that were only opened for writing or moved away and back, and directories without changes.
+    /// Files with hard links in this layer are kept, because the link itself is a change.
     mutating func dropUnchanged() throws(SnapshotError) {
         guard !lowers.isEmpty else { return }
-        // Children are after their parents in path order.
+        // In path order, children follow their parents.
         entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
         let linked = Set(entries.compactMap(\.linkTarget))
         var children: [ArraySlice<UInt8>: Int] = [:]
-        // In a directory that is new nothing can be as it was.
+        // Entries in a new directory cannot be unchanged.
         var merged: Set<ArraySlice<UInt8>> = [[]]
         var dropped: Set<[UInt8]> = []
         for entry in entries {
@@ -120,7 +120,7 @@ struct UpperDirectoryDiff: ~Copyable {
 }
 
 extension LayerEntry {
-    /// Whether a file or directory is all that `other`, at the same path, is.
+    /// Whether the entry equals `other` at the same path, ignoring a directory's opaque flag.
     fileprivate func isUnchanged(from other: LayerEntry) -> Bool {
         guard isDirectory, other.isDirectory else { return self == other }
         var same = other

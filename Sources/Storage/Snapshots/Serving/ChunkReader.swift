@@ -3,7 +3,9 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// Reads chunks of a committed layer, best in the layer's order: neighbours share open files and reads.
+/// Reads chunks of a committed layer.
+///
+/// Layer order is fastest, because adjacent chunks share open files and reads.
 struct ChunkReader: ~Copyable {
     private let manifest: LayerManifest
     private let root: FileDescriptor
@@ -15,9 +17,9 @@ struct ChunkReader: ~Copyable {
         root = try FileDescriptor.directory(path)
     }
 
-    /// Fills `buffer` from a file of the layer; nobody has checked the bytes.
+    /// Fills `buffer` with unverified bytes from a file of the layer.
     ///
-    /// - Throws: `.corruptLayer` when the file is gone or too short.
+    /// - Throws: `SnapshotError` if the file is missing or too short.
     mutating func read(
         into buffer: UnsafeMutableRawBufferPointer, from place: ChunkTable.Place
     ) throws(SnapshotError) {
@@ -27,7 +29,7 @@ struct ChunkReader: ~Copyable {
         }
     }
 
-    /// Fills `buffer` with the bytes of `chunks`, one behind the other; it is as long as they are.
+    /// Fills `buffer` with the concatenated `chunks`, whose total size it must have.
     mutating func read(
         _ chunks: [ChunkTable.Chunk], into buffer: UnsafeMutableRawBufferPointer
     ) throws(SnapshotError) {
@@ -46,8 +48,8 @@ struct ChunkReader: ~Copyable {
         }
     }
 
-    /// The bytes of `chunks` one behind the other, read into messages of `bytesMax` bytes each, the last one maybe
-    /// shorter, behind what `head` gives for the message's number.
+    /// Reads the concatenated `chunks` into messages with up to `bytesMax` payload bytes, each prefixed with its
+    /// `head`.
     mutating func messages(
         of chunks: [ChunkTable.Chunk], bytesMax: Int, head: (_ number: Int) -> [UInt8]
     ) throws(SnapshotError) -> [[UInt8]] {
@@ -71,12 +73,12 @@ struct ChunkReader: ~Copyable {
         return messages
     }
 
-    /// The stretches of files that chunks are in, neighbours joined.
+    /// The file ranges of a list of chunks, with adjacent ranges merged.
     private struct Runs {
         private var runs: [(place: ChunkTable.Place, length: Int)] = []
         private var index = 0
         private var done = 0
-        /// Bytes that have not been handed out.
+        /// The number of remaining bytes.
         private(set) var rest = 0
 
         init(_ chunks: [ChunkTable.Chunk]) {
@@ -92,7 +94,7 @@ struct ChunkReader: ~Copyable {
             }
         }
 
-        /// The next stretch; there must be a rest.
+        /// Returns the next range; `rest` must be positive.
         mutating func next(atMost maximum: Int) -> (place: ChunkTable.Place, length: Int) {
             let (place, whole) = runs[index]
             let length = min(maximum, whole - done)

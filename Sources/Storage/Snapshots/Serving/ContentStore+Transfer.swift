@@ -5,9 +5,9 @@ internal import Tasks
 package import Transfer
 
 extension ContentStore {
-    /// Sends a blob to a peer that pulls it, as long as that takes what it is sent.
+    /// Sends a blob to a peer, with an idle timeout.
     ///
-    /// - Throws: `TransferError.idle`, what the stream throws, `ContentStoreError`.
+    /// - Throws: `TransferError.idle`; the stream's errors; `ContentStoreError`.
     package func serveBlob(
         _ digest: Digest, on stream: any PeerStream, limits: TransferLimits = TransferLimits()
     ) async throws {
@@ -30,12 +30,11 @@ extension ContentStore {
         await stream.finish()
     }
 
-    /// Fetches a blob from a peer, whole and verified or not at all; durable when this returns.
+    /// Pulls and verifies a blob atomically, unless it exists; it is durable when the call returns.
     ///
-    /// Harmless when it is here.
+    /// `waitsIfBusy` controls whether to wait for a busy peer. `counting` receives the byte counts as they arrive.
     ///
-    /// Without `waits` a peer that serves others first is not waited for. `counting` is told the bytes as they come.
-    /// - Throws: `TransferError`, `.busy` instead of waiting, what the stream throws, `ContentStoreError`.
+    /// - Throws: `TransferError`, with `.busy` instead of waiting; the stream's errors; `ContentStoreError`.
     package func pullBlob(
         _ digest: Digest, from stream: any PeerStream, waitsIfBusy: Bool = true, limits: TransferLimits = TransferLimits(),
         counting: @escaping @Sendable (Int64) -> Void = { _ in }

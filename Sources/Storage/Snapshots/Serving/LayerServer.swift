@@ -3,24 +3,24 @@ package import OCI
 internal import Tasks
 package import Transfer
 
-/// Gives this node's layers to the peers that pull them.
+/// Serves this node's layers to peers.
 package struct LayerServer: Sendable {
     private let store: SnapshotStore
-    /// How long a puller is waited for.
+    /// The timeouts for pullers.
     private let limits: TransferLimits
 
-    /// Holds nothing itself, so that it can be made for one call.
     package init(of store: SnapshotStore, limits: TransferLimits = TransferLimits()) {
         self.store = store
         self.limits = limits
     }
 
-    /// Sends what a peer asks of a layer: the manifest, chunks, both.
+    /// Serves a peer's requests for a layer's manifest and chunks.
     ///
-    /// Reading and compressing go on while the pack before is sent; two packs are in memory. The layer cannot be removed
-    /// meanwhile, so a peer that asks for nothing for long is served no more. `counting` is told the bytes of content
-    /// that went out. `onReadFailure` runs before the peer is told that the layer cannot be read.
-    /// - Throws: `TransferError` when the peer breaks the rules or is idle, what the stream throws, `SnapshotError`.
+    /// The next pack is read and compressed while the previous one is sent, so two packs are in memory. The layer is
+    /// pinned meanwhile, so an idle peer is disconnected. `counting` receives the content bytes sent. `onReadFailure`
+    /// runs before the peer is notified that the layer is unreadable.
+    ///
+    /// - Throws: `TransferError` if the peer violates the protocol or is idle; the stream's errors; `SnapshotError`.
     package func serve(
         _ id: Digest, on stream: any PeerStream, counting: @escaping @Sendable (Int64) -> Void = { _ in },
         onReadFailure: @Sendable () async -> Void = {}

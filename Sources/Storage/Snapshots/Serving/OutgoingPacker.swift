@@ -3,23 +3,23 @@ internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// Messages of a pack, ready to be sent.
+/// The encoded messages of a pack.
 struct OutgoingPack: Sendable {
     var messages: [[UInt8]]
     var bytes: Int
     var contentBytes: Int
 }
 
-/// Makes packs of a layer for one stream.
+/// Builds the packs of a layer for one stream.
 final class OutgoingPacker: Sendable {
     private let id: Digest
     private let store: SnapshotStore
     private let served = Mutex<ServedChunks?>(nil)
     private let coder = ZstdCoder()
     private let choice = Mutex(CompressionChoice())
-    /// Of a manifest's bytes half are digests: more effort gives nothing.
+    /// Half of a manifest's bytes are digests, so higher levels gain nothing.
     private static let manifestLevel: Int32 = 1
-    /// It only says how zstd codes a patch's matches: `PatchSearch` finds them.
+    /// The level affects only how zstd encodes a patch's matches; `PatchSearch` finds them.
     private static let patchLevel: Int32 = 1
 
     init(_ id: Digest, of store: SnapshotStore) {
@@ -38,7 +38,7 @@ final class OutgoingPacker: Sendable {
         }
     }
 
-    /// The manifest as it is on disk: the puller decodes it while this side does.
+    /// Returns the manifest as stored on disk, so that both sides can decode it in parallel.
     func manifestMessages() throws -> [OutgoingPack] {
         guard let encoded = try store.directory(of: id).encodedManifest(of: id) else {
             throw SnapshotError.corruptLayer(id, "its manifest is missing or corrupt")
@@ -55,7 +55,7 @@ final class OutgoingPacker: Sendable {
         return messages
     }
 
-    /// Makes ready for the first request.
+    /// Builds the chunk table ahead of the first request.
     func prepare() throws { _ = try chunks() }
 
     private func chunks() throws -> ServedChunks {
@@ -86,7 +86,7 @@ final class OutgoingPacker: Sendable {
         }
     }
 
-    /// A pack that is compressed with `base` as its prefix, or the word that the base is not here.
+    /// Returns a pack compressed with `base` as its prefix, or a message that the base is missing.
     func patch(_ request: Int, _ ranges: [Range<Int>], _ base: PatchBase) throws -> OutgoingPack {
         let served = try chunks()
         let chunks = try served.wanted(ranges)
@@ -108,7 +108,7 @@ final class OutgoingPacker: Sendable {
 
     private struct MissingBase: Error {}
 
-    /// What chunks are made of.
+    /// Returns the list of pieces of the given chunks.
     func outline(_ request: Int, _ ranges: [Range<Int>]) throws -> OutgoingPack {
         var pieces: [ChunkOutline.Piece] = []
         _ = try outlined(ranges) { pieces += ChunkOutline.pieces(of: $0) }
@@ -116,7 +116,7 @@ final class OutgoingPacker: Sendable {
         return OutgoingPack(messages: [message], bytes: message.count, contentBytes: 0)
     }
 
-    /// Pieces of chunks.
+    /// Returns the wanted pieces of the given chunks.
     func pieces(_ request: Int, _ ranges: [Range<Int>], _ wanted: [Range<Int>]) throws -> OutgoingPack {
         var lengths: [Int] = []
         let plain = try outlined(ranges) { lengths += ChunkOutline.lengths(of: $0) }
@@ -125,7 +125,7 @@ final class OutgoingPacker: Sendable {
         return try encode(request, bytes[...], level: choice.withLock { $0.nextLevel() }, contentBytes: bytes.count)
     }
 
-    /// Shows each of the chunks that have outlines to `body`; gives all of them one behind the other.
+    /// Passes each requested chunk to `body`, and returns all of them concatenated.
     private func outlined(_ ranges: [Range<Int>], _ body: (UnsafeRawBufferPointer) -> Void) throws -> [UInt8] {
         let served = try chunks()
         let chunks = try served.outlined(ranges)
@@ -142,7 +142,7 @@ final class OutgoingPacker: Sendable {
         return plain
     }
 
-    /// Takes what was measured when a pack had gone; `linkRate` is nil when the stream does not know it.
+    /// Records the measurements of a sent pack; `linkRate` is nil if the stream does not know it.
     func sent(_ outgoing: OutgoingPack, seconds: Double, linkRate: LinkRate?) {
         guard outgoing.contentBytes > 0 else { return }
         choice.withLock { choice in
@@ -174,9 +174,10 @@ final class OutgoingPacker: Sendable {
         }
     }
 
-    /// The messages of a pack; a `frame` that is hardly shorter than `plain` is not worth the puller's time.
+    /// Builds the messages of a pack; `frame` is used only if it is enough shorter than `plain` to be worth
+    /// decompressing.
     ///
-    /// `isTried` without a frame: the bytes do not shrink.
+    /// `isTried` without a frame means that the bytes are incompressible.
     private func outgoing(
         _ request: Int, _ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?, isTried: Bool,
         contentBytes: Int

@@ -2,11 +2,11 @@ internal import CZstd
 internal import Synchronization
 internal import Transfer
 
-/// Compresses packs and unpacks patches, one at a time.
+/// Compresses packs and decodes patches, one at a time.
 ///
-/// The memory that they are read and compressed in is kept, up to the length of two packs and a patch's base: fresh pages for
-/// each pack took a sixth of a holder's processor time.
-// @unchecked: context and memory are touched by who has the turn only, and not after it.
+/// The buffers are reused, up to the size of two packs and a patch's base: allocating fresh pages for each pack took a
+/// sixth of a holder's CPU time.
+// @unchecked: the context and the buffers are only accessed while `lock` is held.
 package final class ZstdCoder: @unchecked Sendable {
     private let lock = Mutex(())
     private let context = ZSTD_createCCtx()
@@ -28,10 +28,10 @@ package final class ZstdCoder: @unchecked Sendable {
         memory = .allocate(byteCount: count + spareBytes, alignment: 64)
     }
 
-    /// Lets `fill` write `count` bytes and shows them to `use`, with one frame of them unless that would not be shorter.
+    /// Calls `fill` to write `count` bytes, then passes them to `use` with their zstd frame if that is shorter.
     ///
-    /// With a level of nil they are not compressed. The frame may refer to `prefixBytes` more bytes, which `fill` writes before
-    /// them. The bytes are there until `use` returns.
+    /// A nil level disables compression. The frame may refer to `prefixBytes` further bytes, which `fill` writes first.
+    /// The buffers are valid until `use` returns.
     package func encode<Result: Sendable>(
         _ count: Int, level: Int32?, prefixBytes: Int = 0, fill: (UnsafeMutableRawBufferPointer) throws -> Void,
         use: (_ plain: UnsafeRawBufferPointer, _ frame: UnsafeRawBufferPointer?) throws -> Result
@@ -55,9 +55,9 @@ package final class ZstdCoder: @unchecked Sendable {
         }
     }
 
-    /// Shows `use` the `count` bytes of a frame that refers to `prefixBytes` bytes, which `fill` writes.
+    /// Decodes a frame of `count` bytes against a prefix that `fill` writes, and passes the result to `use`.
     ///
-    /// - Returns: nil when `fill` fails, or the frame is damaged or holds another number of bytes.
+    /// - Returns: nil if `fill` fails, or if the frame is corrupt or has another length.
     func decode<Result: Sendable>(
         _ frame: ArraySlice<UInt8>, count: Int, prefixBytes: Int, fill: (UnsafeMutableRawBufferPointer) -> Bool,
         use: (UnsafeRawBufferPointer) throws -> Result
@@ -73,14 +73,14 @@ package final class ZstdCoder: @unchecked Sendable {
         }
     }
 
-    /// Untouched pages cost nothing, and spare a new allocation for each pack that is a little longer.
+    /// Untouched pages cost nothing, and avoid a reallocation for each slightly larger pack.
     private static let spareBytes = 1 << 20
-    /// Fewer bytes than this do not get shorter.
+    /// Smaller inputs do not compress.
     private static let bytesMin = 64
 
-    /// The `count` bytes that one frame holds; nil when it is damaged or holds another number of bytes.
+    /// Decompresses a frame of exactly `count` bytes; returns nil if it is corrupt or has another length.
     ///
-    /// Whatever the frame says, no more than `count` bytes are taken.
+    /// At most `count` bytes are allocated, whatever the frame declares.
     static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
             let room = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
@@ -89,7 +89,7 @@ package final class ZstdCoder: @unchecked Sendable {
         return bytes.count == count ? bytes : nil
     }
 
-    /// Whether the frame has filled `room` exactly.
+    /// Returns whether the frame filled `room` exactly.
     private static func decompress(
         _ frame: ArraySlice<UInt8>, into room: UnsafeMutableRawBufferPointer, after prefix: UnsafeRawBufferPointer
     ) -> Bool {
@@ -103,22 +103,22 @@ package final class ZstdCoder: @unchecked Sendable {
     }
 }
 
-/// Makes an ordinary zstd frame of the matches that `PatchSearch` finds; a decoder takes the base as its prefix.
+/// Encodes the matches of `PatchSearch` as an ordinary zstd frame, which a decoder reads with the base as its prefix.
 final class PatchCoder {
-    /// zstd keeps its interface for foreign matches within a series only, such as 1.5; it is whole since 1.5.4.
+    /// zstd's API for external matches is stable only within a series such as 1.5, and complete since 1.5.4.
     static let isAvailable =
         ZSTD_versionNumber() >= 1_05_04 && ZSTD_versionNumber() / 100 == ZSTD_VERSION_MAJOR * 100 + ZSTD_VERSION_MINOR
 
     private var search = PatchSearch()
-    /// Room for the worst pack, 16 MiB; a program's pack touches an eighth of these pages.
+    /// Space for the worst-case pack, 16 MiB; a typical binary touches an eighth of these pages.
     private let sequences = UnsafeMutableBufferPointer<ZSTD_Sequence>.allocate(
         capacity: PatchSearch.matchesMax(in: TransferMessage.packBytesMax))
 
     deinit { sequences.deallocate() }
 
-    /// Writes the frame of the pack that follows `baseBytes` bytes in `bytes`; returns its length, or an error of zstd.
+    /// Compresses the pack that follows `baseBytes` bytes in `bytes`; returns the frame's length or a zstd error code.
     ///
-    /// `frame` has room for `ZSTD_compressBound` of the pack.
+    /// `frame` must have room for `ZSTD_compressBound` of the pack.
     func compress(
         _ bytes: UnsafeRawBufferPointer, baseBytes: Int, level: Int32, in context: OpaquePointer,
         into frame: UnsafeMutableRawBufferPointer
@@ -138,7 +138,7 @@ final class PatchCoder {
         ZSTD_CCtx_setParameter(context, ZSTD_c_windowLog, 25)
         ZSTD_CCtx_setParameter(context, ZSTD_c_minMatch, Int32(PatchSearch.lengthMin))
         ZSTD_CCtx_setParameter(context, CZstd_blockDelimiters, Int32(ZSTD_sf_explicitBlockDelimiters.rawValue))
-        // Without short codes for repeated distances patches are a fifth longer.
+        // Without short codes for repeated distances, patches are 20 % larger.
         ZSTD_CCtx_setParameter(context, CZstd_searchForExternalRepcodes, Int32(ZSTD_ps_enable.rawValue))
         return ZSTD_compressSequences(
             context, frame.baseAddress, frame.count, sequences.baseAddress, count, pack.baseAddress, pack.count)

@@ -2,27 +2,27 @@ internal import Dispatch
 internal import Files
 internal import Synchronization
 
-/// Removes the empty directories that a commit leaves, beside the next step.
+/// Removes the empty directories left by a commit in the background, so that the next step need not wait.
 ///
-/// A file system that discards freed blocks at once takes a millisecond for each of them. The next start removes those that a
-/// crash leaves (`CrashCleanup`).
+/// On a file system with online discard, each removal takes a millisecond. After a crash, `CrashRecovery` removes the
+/// rest.
 package final class BackgroundRemover: Sendable {
-    /// Trees that wait; beyond them a caller removes its own, so commits cannot outrun the disk.
+    /// The queue limit; beyond it, callers remove their directories themselves, so commits cannot outrun the disk.
     static let waitingMax = 32
 
     private let queue = DispatchQueue(label: "sweeper")
     private let state = Mutex((isOn: false, waiting: 0))
 
-    /// From now on trees go later; whoever calls this has to call `finish`.
+    /// Enables background removal; the caller must later call `finish`.
     package func begin() { state.withLock { $0.isOn = true } }
 
-    /// Blocks until no tree waits; later ones go at once.
+    /// Waits for the queue to drain; later removals are synchronous.
     package func finish() {
         state.withLock { $0.isOn = false }
         queue.sync {}
     }
 
-    /// The name must not be used again.
+    /// Removes a directory, whose name must not be reused.
     func remove(_ path: String) {
         let isTaken = state.withLock { state in
             guard state.isOn, state.waiting < Self.waitingMax else { return false }

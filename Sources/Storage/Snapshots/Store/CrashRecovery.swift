@@ -4,28 +4,28 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// What is done below a store's root before it is used: a process that was killed may have left mounts and halves.
+/// Cleans up a store's root at startup: a killed process may have left mounts and unfinished layers.
 struct CrashRecovery {
-    /// Pulls that were cut off are kept this long, in seconds: a build that wants the layer comes back soon or never.
+    /// The maximum age of an interrupted pull; a build that needs the layer is retried soon or never.
     private static let partialPullMaxAgeSeconds = 3 * 24 * 3_600
 
     let root: String
     let disk: DiskCalls
 
-    /// Makes the directories and removes what does not belong in them; returns how many layers of another format were
-    /// dropped.
+    /// Creates the store's directories and removes stale content; returns the number of layers dropped for their
+    /// format.
     func run() throws(SnapshotError) -> Int {
         for mount in try OverlayMount.mounts(below: root) { try OverlayMount.unmount(mount) }
         for name in ["layers", "work", "staging", "trash", "pulls"] { try makeDirectory(root + "/" + name) }
         let dropped = try dropOtherFormats()
         for name in ["work", "staging", "trash"] { try empty(name) }
-        // Nobody looks for what has no layer's name. A layer that was half deleted by hand gives way when it is made anew.
+        // Remove entries that are not named by a digest. A partly deleted layer is replaced when it is rebuilt.
         let layers = root + "/layers"
         for child in try FileDescriptor.directory(layers).names(layers) {
             let name = String(decoding: child, as: UTF8.self)
             if Digest(hex: name) == nil { FileTree.remove(layers + "/" + name) }
         }
-        // What a pull had brought is hashed again when it goes on; here only its age counts.
+        // A resumed pull verifies its data again, so only the age matters here.
         let pulls = root + "/pulls"
         for child in try FileDescriptor.directory(pulls).names(pulls) {
             let path = pulls + "/" + String(decoding: child, as: UTF8.self)
@@ -36,7 +36,9 @@ struct CrashRecovery {
         return dropped
     }
 
-    /// Layers are named by digests of their manifests, so that those of another format are never asked for again.
+    /// Drops all layers if the format has changed.
+    ///
+    /// Layer ids are digests of manifests, so the old ids are never requested again.
     private func dropOtherFormats() throws(SnapshotError) -> Int {
         let path = root + "/format"
         let format = Array("\(LayerManifest.formatVersion)\n".utf8)

@@ -4,13 +4,13 @@ internal import Glibc
 internal import OCI
 internal import Transfer
 
-/// The directory of one layer: in place, being made, or coming from peers.
+/// The directory of one layer, whether committed, staged or being pulled.
 ///
-/// `fs` is the layer in overlayfs' own form, `manifest` its canonical encoding and `chunks` an index of where its chunks
-/// are. `unsynced` is there until a large layer from peers is on the disk: it is durable before the layer is in place, and
-/// has the boot id of the kernel whose page cache holds the layer.
+/// `fs` is the content in overlayfs format, `manifest` its canonical encoding, and `chunks` the chunk index. The marker
+/// `unsynced` exists until a large pulled layer is on disk. It is durable before the layer is published, and contains
+/// the boot id of the kernel whose page cache has the layer.
 struct LayerDirectory: Sendable, Hashable {
-    /// Up to so many files are synced one by one; for more, writing back the file system as a whole is cheaper.
+    /// Up to this many files are synced individually; for more, syncing the whole file system is cheaper.
     private static let filesSyncedSinglyMax = 32
 
     let path: String
@@ -22,7 +22,7 @@ struct LayerDirectory: Sendable, Hashable {
 
     // MARK: Content
 
-    /// The manifest's bytes when they are those of `layer`; nil when there are none or others.
+    /// Reads the encoded manifest; returns nil if it is missing or does not match `layer`.
     func encodedManifest(of layer: Digest) throws(SnapshotError) -> [UInt8]? {
         guard let bytes = try readFile(manifestPath), Digest.of(bytes) == layer else { return nil }
         return bytes
@@ -34,7 +34,7 @@ struct LayerDirectory: Sendable, Hashable {
 
     // MARK: Durability
 
-    /// Whether so little of a layer is to be synced that it is not worth writing back the whole file system.
+    /// Whether a layer is small enough to be synced file by file.
     static func isSyncedSingly(_ manifest: LayerManifest) -> Bool {
         var synced = 0
         for entry in manifest.entries {
@@ -47,11 +47,12 @@ struct LayerDirectory: Sendable, Hashable {
         return true
     }
 
-    /// Makes all of the layer durable file by file, except the directory's own name.
+    /// Syncs each file of the layer, but not the entry in its parent directory.
     func syncSingly(_ manifest: LayerManifest, _ disk: DiskCalls) throws(SnapshotError) {
         let file = try FileDescriptor.file(manifestPath, O_RDONLY)
         let content = try FileDescriptor.directory(contentPath)
-        // Blocks are allocated now, all in one transaction; a failure shows in fsync. Measured on ext4: 3.8 ms a commit.
+        // Start all writes first, so that blocks are allocated in one transaction; fsync reports failures. On ext4, a
+        // commit takes 3.8 ms.
         for entry in manifest.entries {
             guard case .file = entry.kind else { continue }
             try content.file(beneath: entry.path, O_RDONLY | O_NONBLOCK).startWriteback()
@@ -69,7 +70,7 @@ struct LayerDirectory: Sendable, Hashable {
         try syncDirectory(path, disk)
     }
 
-    /// Says durably that the layer is not on the disk yet.
+    /// Durably marks the layer as not yet synced.
     func markUnsynced(_ disk: DiskCalls) throws(SnapshotError) {
         try FileDescriptor.create(markPath, content: Self.bootID() ?? []).sync(markPath, disk)
         try syncDirectory(path, disk)
@@ -78,12 +79,12 @@ struct LayerDirectory: Sendable, Hashable {
     /// The inode of the file that marks the layer as not synced; nil if there is none.
     var unsyncedMark: UInt64? { stat.of(markPath).map { UInt64($0.st_ino) } }
 
-    /// Takes the mark away that has this inode, and no other: another layer directory may have come to the same name.
+    /// Removes the marker only if it has this inode, because the layer's directory may have been replaced.
     func removeMark(_ inode: UInt64, _ disk: DiskCalls) {
         if unsyncedMark == inode { _ = disk.unlink(markPath) }
     }
 
-    /// Whether the kernel that runs now had all of the layer when it was marked.
+    /// Whether the layer was marked since the last boot, so that the page cache has all of it.
     func isInPageCache() throws(SnapshotError) -> Bool {
         guard let boot = Self.bootID() else { return false }
         return try readFile(markPath) == boot
@@ -94,7 +95,7 @@ struct LayerDirectory: Sendable, Hashable {
     }
 }
 
-/// All bytes of a file of ours; nil when it is not there.
+/// Reads a file of the store; returns nil if it does not exist.
 func readFile(_ path: String) throws(SnapshotError) -> [UInt8]? {
     let file: FileDescriptor
     do throws(SystemError) { file = try FileDescriptor.open(path, O_RDONLY) } catch {

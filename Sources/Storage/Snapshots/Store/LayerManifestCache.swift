@@ -1,7 +1,7 @@
 internal import OCI
 internal import Transfer
 
-/// Manifests in memory, the oldest dropped when there are too many entries; an entry takes about 300 bytes.
+/// A FIFO cache of manifests, bounded by their total number of entries; an entry takes about 300 bytes.
 struct LayerManifestCache: Sendable {
     private let entriesMax: Int
     private var manifests: [Digest: LayerManifest] = [:]
@@ -13,7 +13,7 @@ struct LayerManifestCache: Sendable {
 
     subscript(id: Digest) -> LayerManifest? { manifests[id] }
 
-    /// One that is too large alone is kept until the next comes.
+    /// Inserts a manifest; one that alone exceeds the limit stays until the next insertion.
     mutating func insert(_ manifest: LayerManifest) {
         guard manifests.updateValue(manifest, forKey: manifest.id) == nil else { return }
         order.append(manifest.id)
@@ -30,7 +30,7 @@ struct LayerManifestCache: Sendable {
     }
 }
 
-/// Merged trees in memory, by the ids of their chains; the oldest is dropped for the next.
+/// A FIFO cache of merged trees, by chain id.
 struct TreeCache: Sendable {
     private static let treesMax = 64
 

@@ -1,15 +1,15 @@
 internal import OCI
 
-/// What keeps layers from being removed: snapshots and transfers that need them.
+/// Reference counts that protect layers from removal while snapshots and transfers use them.
 struct LayerPinCounts: Sendable {
-    /// How many need a layer; never zero.
+    /// The count of each pinned layer; never zero.
     private var pins: [Digest: Int] = [:]
 
     mutating func pin(_ layers: [Digest]) {
         for layer in layers { pins[layer, default: 0] += 1 }
     }
 
-    /// Takes back a `pin`.
+    /// Reverses a `pin`.
     mutating func unpin(_ layers: [Digest]) {
         for layer in layers {
             guard let count = pins[layer] else {

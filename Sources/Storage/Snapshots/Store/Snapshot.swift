@@ -3,23 +3,23 @@ internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// A writable tree over a chain: an overlay mount that `SnapshotStore.commit` turns into a layer.
+/// A writable overlay mount on top of a chain, which `SnapshotStore.commit` turns into a layer.
 package final class ActiveSnapshot: Sendable {
     /// The mounted root directory.
     package let path: String
     package let chain: LayerChain
-    /// `work/<n>` with `layer/fs` (upper), `work` and `merged`; before Linux 6.5 also `links`.
+    /// The directory `work/<n>`, with `layer/fs` (upper), `work` and `merged`; before Linux 6.5 also `links`.
     let directory: String
-    /// The root directory's metadata as it was prepared.
+    /// The root directory's metadata when the snapshot was prepared.
     let rootEntry: LayerEntry
     let pinned: [Digest]
-    /// A writer that knows how much it has written says so here, and the commit is shorter.
+    /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
     package let writes: PendingWrites
     private let isOpen = Mutex(true)
 
-    /// Where the changes are collected, in overlayfs' form.
+    /// The upper directory, in overlayfs format.
     ///
-    /// Only to be looked at, and only when nothing runs.
+    /// It may only be read, and only while no process uses the snapshot.
     package var upperPath: String { layer.contentPath }
     var layer: LayerDirectory { LayerDirectory(path: directory + "/layer") }
 
@@ -35,7 +35,7 @@ package final class ActiveSnapshot: Sendable {
         self.pinned = pinned
     }
 
-    /// Whether this call is the one that ends the snapshot.
+    /// Marks the snapshot as ended; returns false if it already was.
     func close() -> Bool {
         isOpen.withLock { isOpen in
             defer { isOpen = false }
@@ -44,13 +44,13 @@ package final class ActiveSnapshot: Sendable {
     }
 }
 
-/// A tree to read from.
+/// A read-only snapshot.
 ///
-/// It ends with `release` or when nobody holds it any more.
+/// It is released by `release` or when it is deallocated.
 package final class ViewSnapshot: Sendable {
-    /// The tree's root directory.
+    /// The root directory.
     ///
-    /// Must not be written to: it may be the layer itself.
+    /// It must not be written to, because it may be the layer's own directory.
     package let path: String
     package let chain: LayerChain
     private let end: Mutex<(@Sendable () -> Void)?>
@@ -63,9 +63,7 @@ package final class ViewSnapshot: Sendable {
 
     deinit { release() }
 
-    /// Unmounts the tree and lets its layers be removed.
-    ///
-    /// Harmless when done before.
+    /// Unmounts the snapshot and unpins its layers; further calls have no effect.
     package func release() {
         let end = end.withLock { end in
             defer { end = nil }

@@ -4,7 +4,9 @@ internal import Glibc
 package import OCI
 package import Transfer
 
-/// Layers as snapshots of cache mounts, whose files are written in place: a directory never shares a file with a layer.
+/// Layers as snapshots of cache mounts.
+///
+/// Mounts are written in place, so they never share a file with a layer.
 extension SnapshotStore {
     /// Runs `body` with an empty directory on the store's file system, which is removed afterwards.
     package func withScratchDirectory<Value>(_ body: (_ path: String) throws -> Value) throws -> Value {
@@ -14,10 +16,11 @@ extension SnapshotStore {
         return try body(path)
     }
 
-    /// Stores a replica of a cache mount as a layer; a large one is durable a little later.
+    /// Stores a replica of a cache mount as a layer; a large one becomes durable shortly afterwards.
     ///
-    /// Its files come from `layers`, which the caller has pinned, as hard links where possible, or else from `scan`.
-    /// - Throws: `SnapshotError`, also once `isStopped`.
+    /// Files are hard-linked from the pinned `layers` where possible, and otherwise copied from `scan`.
+    ///
+    /// - Throws: `SnapshotError`, also if `isStopped` becomes true.
     package func store(
         _ replica: MountReplica, from layers: [Digest], and scan: DirectoryScan?,
         isStopped: @escaping @Sendable () -> Bool
@@ -34,7 +37,7 @@ extension SnapshotStore {
             for layer in layers {
                 copy.linkSources.append((try manifest(of: layer), contentPath(of: layer)))
                 copy.files.add(try manifest(of: layer), at: contentPath(of: layer))
-                invalidateDiskUsage(to: layer)
+                invalidateDiskUsage(of: layer)
             }
             if !contains(whole.id) {
                 let staging = try makeStaging()
@@ -46,7 +49,7 @@ extension SnapshotStore {
         }
     }
 
-    /// Reads the replica that the layer of `whole` stores; the pinned layer `holder` has at least its index file.
+    /// Reads the replica stored in the layer of `whole`; the pinned layer `holder` contains at least its index file.
     ///
     /// - Throws: `SnapshotError.corruptLayer` if the index is missing, damaged or malformed.
     package func replica(of whole: LayerManifest, indexIn holder: Digest) throws -> MountReplica {
@@ -60,10 +63,12 @@ extension SnapshotStore {
         }
     }
 
-    /// Changes the directory at `path` from the tree `old` to that of a pinned layer, also while steps use it.
+    /// Updates the directory at `path` from the tree `old` to that of a pinned layer, even while steps use it.
     ///
-    /// `staging` is an empty directory on the same file system. Returns the digests of the files that were written.
-    /// - Throws: `SnapshotError`, also once `isStopped`; `.corruptLayer` if a file of the layer has other bytes.
+    /// `staging` is an empty directory on the same file system.
+    ///
+    /// - Returns: the digests of the files that were written.
+    /// - Throws: `SnapshotError`, also if `isStopped` becomes true; `.corruptLayer` if a file of the layer is damaged.
     package func patch(
         _ path: String, from old: [LayerEntry], to layer: Digest, staging: String,
         isStopped: @escaping @Sendable () -> Bool

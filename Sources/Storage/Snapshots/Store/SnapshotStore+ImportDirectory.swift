@@ -6,14 +6,15 @@ internal import Synchronization
 internal import Transfer
 
 extension SnapshotStore {
-    /// Makes a layer of a directory whose files are only ever replaced, never written to in place.
+    /// Creates a layer from a directory whose files are only ever replaced, never modified in place.
     ///
-    /// Files are hard-linked where the file system is the same, so that an import costs no copy; sockets are left out, and
-    /// so is the root directory's own metadata. The layer names a plain root instead, so that it is never the layer of a copy
-    /// of its files: steps would see those with two links, and programs such as gzip refuse them.
-    /// With the `digests` of an earlier import as `previous`, what did not change since is not read. `filter` says whether a
-    /// path belongs to the layer; a directory that does not is not entered. A caller that has just written the files gives
-    /// the `writes` that it began before.
+    /// Files on the same file system are hard-linked instead of copied. Sockets and the root's own metadata are
+    /// omitted. The layer has an explicit default root, so its id differs from that of a layer that copies its files:
+    /// steps would otherwise see files with two links, which programs such as gzip reject.
+    ///
+    /// With the `digests` of an earlier import as `previous`, unchanged files are not read. `filter` selects the paths;
+    /// excluded directories are not entered. A caller that has just written the files passes the `writes` that it began
+    /// beforehand.
     package func importDirectory(
         _ path: String, previous: FileDigests? = nil, writes: PendingWrites? = nil,
         including filter: ((_ path: [UInt8], _ isDirectory: Bool) -> Bool)? = nil
@@ -56,12 +57,13 @@ extension SnapshotStore {
         return DirectoryImport(layer: descriptor, digests: digests, filesRead: scanner.filesRead)
     }
 
-    /// Neighbours that one thread links; threads wait for each other only within one directory.
+    /// The number of adjacent entries that one thread links; threads contend only within a directory.
     private static let linkedRunEntries = 256
 
-    /// Links the files among some entries into a layer that has its directories, and copies those that take no link.
+    /// Hard-links the files among some entries into a layer whose directories exist, and copies those that cannot be
+    /// linked.
     ///
-    /// Returns a stamp for each entry that is linked: a link changes the inode's ctime.
+    /// Returns a new stamp for each linked entry, because linking changes the inode's ctime.
     private func link(
         _ indices: Range<Int>, of manifest: LayerManifest, from source: FileDescriptor, to target: String
     ) throws(SnapshotError) -> [FileDigests.Stamp?] {
@@ -91,11 +93,11 @@ extension SnapshotStore {
     }
 }
 
-/// What `SnapshotStore.importDirectory` made.
+/// The result of `SnapshotStore.importDirectory`.
 package struct DirectoryImport: Sendable {
     package let layer: LayerDescriptor
-    /// Give it to the next import of the same directory: files that did not change are not read again then.
+    /// The digests for the next import of the same directory, which then skips unchanged files.
     package let digests: FileDigests
-    /// Files whose content had to be read.
+    /// The number of files whose content was read.
     package let filesRead: Int
 }

@@ -2,16 +2,16 @@ internal import Files
 package import OCI
 internal import Transfer
 
-/// How a layer comes into its place: whole and under its own name, or not at all.
+/// Atomic publication of layers.
 extension SnapshotStore {
-    /// A new directory for a layer that is being made; the caller removes it.
+    /// Creates a staging directory for a new layer; the caller removes it.
     func makeStaging() throws(SnapshotError) -> StagedLayer {
         try StagedLayer(at: stagingPath(), writes: PendingWrites(in: root, writeBack))
     }
 
-    /// Writes the manifest beside `fs` in `directory`, makes all durable and moves it into place.
+    /// Writes the manifest beside `fs` in `directory`, syncs everything, and moves it into the store.
     ///
-    /// Only a small layer, whose files are synced one by one, may come without its `writes`.
+    /// `writes` may be omitted only for a small layer, whose files are synced individually.
     func seal(
         _ directory: LayerDirectory, as manifest: LayerManifest, _ writes: PendingWrites? = nil
     ) throws(SnapshotError) {
@@ -32,14 +32,14 @@ extension SnapshotStore {
         cache(manifest)
     }
 
-    /// Moves a layer that has come from peers into place; a large one is written back to the disk later.
+    /// Moves a pulled layer into the store; a large one is synced later.
     func seal(_ pulled: PulledLayer) throws(SnapshotError) {
         let manifest = pulled.manifest
         guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(pulled.layer, as: manifest) }
         try publishUnsynced(pulled.layer, as: manifest, pulled.table)
     }
 
-    /// Moves a layer that can be made again into place; a large one is written back to the disk later.
+    /// Moves a layer that can be recreated into the store; a large one is synced later.
     func sealDeferringSync(_ directory: LayerDirectory, as manifest: LayerManifest) throws(SnapshotError) {
         guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(directory, as: manifest) }
         try directory.write(manifest)
@@ -57,19 +57,19 @@ extension SnapshotStore {
         startWriteBack([manifest.id])
     }
 
-    // MARK: Layers that are not on the disk yet
+    // MARK: Unsynced layers
 
-    /// Layers that are not known to be on the disk yet.
+    /// Lists the layers that are not known to be on disk yet.
     package func unsyncedLayers() throws -> [Digest] {
         try list().filter { directory(of: $0).unsyncedMark != nil }
     }
 
-    /// Looks after what an earlier process had not seen reach the disk: damaged layers go back to where pulls go on.
+    /// Checks the layers that an earlier process left unsynced; damaged ones become partial pulls.
     func recoverUnsynced(_ layers: [Digest]) throws {
         let inspector = LayerInspector(of: self)
         var whole: [Digest] = []
         for layer in layers where directory(of: layer).unsyncedMark != nil {
-            // The same kernel still has what the process before this one wrote.
+            // Without a reboot, the page cache still has everything that the earlier process wrote.
             let damages = try directory(of: layer).isInPageCache() ? [] : inspector.verify(layer)
             if damages.isEmpty { whole.append(layer) } else { try inspector.quarantineUnpinned(damages) }
         }
@@ -86,12 +86,12 @@ extension SnapshotStore {
     }
 }
 
-/// A layer that is being made, in a directory of its own: `layer` beside `data`, where files wait until the whole is known.
+/// The staging directory of a new layer: `layer`, and `data` for file content until the tree is known.
 struct StagedLayer: Sendable {
     private let path: String
     let writes: PendingWrites
 
-    /// Makes the directories; what a process leaves there is removed at the next start.
+    /// Creates the directories; any that a crash leaves are removed at the next start.
     init(at path: String, writes: PendingWrites) throws(SnapshotError) {
         self.writes = writes
         self.path = path
@@ -100,7 +100,7 @@ struct StagedLayer: Sendable {
 
     var layer: LayerDirectory { LayerDirectory(path: path + "/layer") }
 
-    /// Where the file of an archive's member waits.
+    /// Returns the temporary path for the content of an archive entry.
     func filePath(_ number: Int) -> String { path + "/data/\(number)" }
 
     func remove() { FileTree.remove(path) }

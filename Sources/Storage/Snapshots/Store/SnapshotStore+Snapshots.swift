@@ -5,11 +5,11 @@ internal import OCI
 internal import Transfer
 
 extension SnapshotStore {
-    /// Mounts a writable tree over `chain`.
+    /// Mounts a writable snapshot on top of `chain`.
     ///
     /// End it with `commit` or `discard`.
     ///
-    /// - Throws: `SnapshotError`: a layer is missing, the disk is full, overlayfs refuses.
+    /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
     package func prepare(over chain: LayerChain) throws -> ActiveSnapshot {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         let layers = Self.directories(stack)
@@ -23,7 +23,7 @@ extension SnapshotStore {
             for name in ["layer", "layer/fs", "work", "merged"] { try makeDirectory(directory + "/" + name) }
             try LayerMaterializer.setMetadata(ofRoot: directory + "/layer/fs", to: rootEntry)
             if layers.isEmpty {
-                // overlayfs wants a lower directory: an empty one, since scratch has none.
+                // overlayfs requires a lower directory, and scratch has none.
                 try makeDirectory(directory + "/empty")
             }
             try OverlayMount.mount(
@@ -39,20 +39,18 @@ extension SnapshotStore {
         }
     }
 
-    /// Drops a writable tree and all that was written to it.
-    ///
-    /// Harmless after `commit`.
+    /// Discards a writable snapshot and its changes; it has no effect after `commit`.
     package func discard(_ work: ActiveSnapshot) {
         guard work.close() else { return }
         try? OverlayMount.unmount(work.path)
-        // What resists (someone still has it open, lazily unmounted) is removed at the next start.
+        // Files that cannot be removed, such as those of a lazily unmounted overlay, are removed at the next start.
         FileTree.remove(work.directory)
         unpin(work.pinned)
     }
 
-    /// A tree to read from.
+    /// Returns a read-only snapshot of `chain`.
     ///
-    /// - Throws: `SnapshotError`: a layer is missing, the disk is full, overlayfs refuses.
+    /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
     package func view(of chain: LayerChain) throws -> ViewSnapshot {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         var layers = Self.directories(stack)
@@ -79,7 +77,8 @@ extension SnapshotStore {
                 guard !layers.isEmpty else {
                     return ViewSnapshot(path: directory + "/empty", chain: chain, end: end)
                 }
-                // On top for the root's metadata, or to make the two that overlayfs wants.
+                // The empty directory provides the root's metadata, or the second lower directory that overlayfs
+                // requires.
                 if needsRoot || layers.count == 1 { layers.insert(relative + "/empty", at: 0) }
                 try OverlayMount.mount(
                     base: root, lowers: layers, upper: nil, work: nil, target: relative + "/merged",
@@ -100,10 +99,10 @@ extension SnapshotStore {
         return names.isRootless && manifest.entries.contains { $0.attributes.contains { names.isEscaped($0.name) } }
     }
 
-    /// The root directory where no layer names it.
+    /// The root directory's metadata if no layer specifies it.
     static let defaultRoot = LayerEntry(path: [], mode: 0o755, kind: .directory(isOpaque: false))
 
-    /// The root directory's metadata: those of the uppermost layer that names it.
+    /// Returns the root directory's metadata from the uppermost layer that specifies it.
     func rootEntry(of chain: LayerChain) throws -> LayerEntry {
         for layer in chain.layers.reversed() {
             guard let first = try manifest(of: layer.id).entries.first, first.path.isEmpty else { continue }
@@ -114,20 +113,21 @@ extension SnapshotStore {
         return Self.defaultRoot
     }
 
-    /// Directories relative to `root`, uppermost first.
+    /// Returns the layers' directories relative to `root`, uppermost first.
     private static func directories(_ layers: [Digest]) -> [String] { layers.reversed().map { "layers/\($0.hex)/fs" } }
 
-    /// Turns what was written to `work` into a layer, durable when this returns, and ends the snapshot.
+    /// Turns the changes in `work` into a durable layer, and ends the snapshot.
     ///
-    /// The root directory belongs to the layer when its mode, owner or attributes were changed; its time alone does not
-    /// count. Sockets are dropped. Files that are `copied` are not read.
-    /// - Returns: nil when nothing was changed.
-    /// - Throws: `SnapshotError`; the snapshot is gone then too.
+    /// The root directory is part of the layer if its mode, owner or attributes changed; its time alone does not count.
+    /// Sockets are dropped. Files listed in `copied` are not read.
+    ///
+    /// - Returns: nil if nothing changed.
+    /// - Throws: `SnapshotError`; the snapshot is then removed too.
     package func commit(
         _ work: ActiveSnapshot, knowing copied: CopiedContents = CopiedContents()
     ) throws -> LayerDescriptor? {
         precondition(work.close(), "a snapshot was committed twice or after it was discarded")
-        // The bytes of a failed commit go at once: the disk may be full.
+        // The data of a failed commit is removed synchronously, because the disk may be full.
         var isEmptied = false
         defer {
             if isEmptied { backgroundRemover.remove(work.directory) } else { FileTree.remove(work.directory) }
@@ -159,8 +159,7 @@ extension SnapshotStore {
         return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes)
     }
 
-    /// The layer that changes nothing: what a step that wrote nothing adds, so that every step of an image's history has
-    /// its layer.
+    /// Returns the empty layer, which a step without changes adds so that every history entry has a layer.
     package func emptyLayer() throws -> LayerDescriptor {
         let manifest = try layerManifest([])
         if !contains(manifest.id) {
@@ -174,7 +173,7 @@ extension SnapshotStore {
     }
 }
 
-/// A checked manifest, with the error of this module.
+/// Creates and validates a manifest, converting the error to `SnapshotError`.
 func layerManifest(_ entries: [LayerEntry]) throws(SnapshotError) -> LayerManifest {
     do throws(ManifestError) { return try LayerManifest(entries: entries) } catch { throw .manifest(error) }
 }

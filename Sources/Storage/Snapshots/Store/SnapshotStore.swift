@@ -6,16 +6,16 @@ package import OCI
 internal import Synchronization
 package import Transfer
 
-/// Layers on disk, and the trees that they make together.
+/// The snapshotter: stores layers on disk, and mounts chains of them with overlayfs.
 ///
-/// Layout below `root`: `layers/<hex>` has a layer (`LayerDirectory`), `work/<n>` mounts and what is written below them,
-/// `staging/<n>` layers that are being made, `pulls/<hex>` layers that come from peers, `trash/<n>` what is being deleted.
-/// A name in `layers` is there whole or not at all, also after a power cut. All methods are thread-safe; one process a
-/// root. Needs CAP_SYS_ADMIN.
+/// Below `root`, `layers/<hex>` has the layers (`LayerDirectory`), `work/<n>` the mounts and their upper directories,
+/// `staging/<n>` layers under construction, `pulls/<hex>` unfinished pulls, and `trash/<n>` data being deleted. Entries
+/// in `layers` appear atomically, even across a power failure. All methods are thread-safe; only one process may write
+/// to a root. The store needs CAP_SYS_ADMIN.
 package final class SnapshotStore: Sendable {
     /// overlayfs' OVL_MAX_STACK.
     package static let layersMax = 500
-    /// Entries of all manifests of this node's layers that are kept in memory.
+    /// The size of the manifest cache, in manifest entries.
     private static let cachedEntriesMax = 300_000
 
     private struct State {
@@ -29,11 +29,11 @@ package final class SnapshotStore: Sendable {
     }
 
     package let root: String
-    /// Layers of another format that were found at the start and dropped: their names mean nothing any more.
+    /// The number of layers that were dropped at startup because they had another format.
     package let droppedLayers: Int
-    /// Layers that have come from peers in part.
+    /// The unfinished pulls.
     package let partialPulls: PartialPulls
-    /// Does nothing later unless it is told to begin.
+    /// Removes directories synchronously until its `begin` is called.
     package let backgroundRemover = BackgroundRemover()
     let disk: DiskCalls
     let writeBack: WriteBack
@@ -41,9 +41,9 @@ package final class SnapshotStore: Sendable {
     private let state = Mutex(State())
     private let numbers = Atomic<UInt64>(0)
 
-    /// Opens the store below `root` and removes what a crash left: mounts, work directories, half-made layers.
+    /// Opens the store at `root`, and removes the mounts, work directories and unfinished layers of an earlier process.
     ///
-    /// - Throws: `SnapshotError` when the directories cannot be made or cleaned.
+    /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
     package init(root: String, disk: DiskCalls = .system) throws {
         guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
             throw SnapshotError.last("realpath", root)
@@ -59,9 +59,9 @@ package final class SnapshotStore: Sendable {
         try recoverUnsynced(layers)
     }
 
-    /// Opens the store below `root` to read it while another process may use it: nothing is removed or made.
+    /// Opens the store at `root` read-only, while another process may be using it.
     ///
-    /// - Throws: `SnapshotError` when it is not there.
+    /// - Throws: `SnapshotError` if it does not exist.
     package init(reading root: String) throws {
         guard let resolved = realpath(root, nil) else { throw SnapshotError.last("realpath", root) }
         defer { free(resolved) }
@@ -81,12 +81,12 @@ package final class SnapshotStore: Sendable {
 
     func directory(of layer: Digest) -> LayerDirectory { LayerDirectory(path: root + "/layers/" + layer.hex) }
 
-    /// The layer's directory in overlayfs' form.
+    /// Returns the layer's content directory, in overlayfs format.
     ///
     /// It must not be written to.
     package func contentPath(of layer: Digest) -> String { directory(of: layer).contentPath }
 
-    /// What the layer holds.
+    /// Returns a layer's manifest.
     ///
     /// - Throws: `SnapshotError.unknownLayer`, `.corruptLayer`.
     package func manifest(of layer: Digest) throws -> LayerManifest {
@@ -105,15 +105,15 @@ package final class SnapshotStore: Sendable {
         return manifest
     }
 
-    /// Keeps the manifest of a layer that is here in memory.
+    /// Caches the manifest of a stored layer.
     func cache(_ manifest: LayerManifest) { state.withLock { $0.manifests.insert(manifest) } }
 
-    /// The merged tree of a chain; trees of its lower parts are shared.
+    /// Returns the merged tree of a chain, sharing structure with the trees of its prefixes.
     package func tree(of chain: LayerChain) throws -> MergedTree {
         guard !chain.layers.isEmpty else { return MergedTree() }
         let key = chain.id
         if let known = state.withLock({ $0.trees[key] }) { return known }
-        // From the highest part that is known: recursion would be as deep as the chain is long.
+        // Start from the longest cached prefix; recursion would be as deep as the chain is long.
         var start = chain.layers.count - 1
         var tree = MergedTree()
         while start > 0 {
@@ -130,26 +130,26 @@ package final class SnapshotStore: Sendable {
         return result
     }
 
-    /// Describes a layer that is on this node.
+    /// Returns the descriptor of a stored layer.
     package func descriptor(of layer: Digest) throws -> LayerDescriptor {
         LayerDescriptor(id: layer, bytes: try manifest(of: layer).contentBytes)
     }
 
-    /// All layers on this node, in digest order.
+    /// Lists all layers in digest order.
     package func list() throws -> [Digest] {
         let path = root + "/layers"
         return try FileDescriptor.directory(path).names(path)
             .compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) }.sorted()
     }
 
-    /// Deletes a layer; harmless when it is not there.
+    /// Deletes a layer if it exists.
     ///
-    /// - Throws: `.layerInUse` while a snapshot or transfer needs it.
+    /// - Throws: `.layerInUse` if the layer is pinned.
     package func remove(_ layer: Digest) throws {
         let trash = root + "/trash/\(nextNumber())"
         try state.withLock { state in
             guard !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
-            // Under the lock, so that no snapshot starts to use it now.
+            // Rename under the lock, so that no snapshot can start using the layer.
             let path = directory(of: layer).path
             guard rename(path, trash) == 0 || errno == ENOENT else { throw SnapshotError.last("rename", path) }
             state.inventory.remove(layer)
@@ -158,16 +158,16 @@ package final class SnapshotStore: Sendable {
         if let failure = FileTree.remove(trash) { throw SnapshotError(failure) }
     }
 
-    // MARK: What the parts of the store share
+    // MARK: Pins, quarantine and publication
 
     func nextNumber() -> UInt64 { numbers.add(1, ordering: .relaxed).newValue }
 
-    /// Where something may be made that a crash leaves behind; the next start removes it.
+    /// Returns a new temporary path; anything that a crash leaves there is removed at the next start.
     func stagingPath() -> String { root + "/staging/\(nextNumber())" }
 
-    /// Keeps layers from being removed until `unpin`.
+    /// Protects layers from removal until `unpin`.
     ///
-    /// - Throws: `.unknownLayer` when one is not there.
+    /// - Throws: `.unknownLayer` if one is missing.
     package func pin(_ layers: [Digest]) throws {
         try state.withLock { state in
             for layer in layers where !contains(layer) { throw SnapshotError.unknownLayer(layer) }
@@ -175,13 +175,13 @@ package final class SnapshotStore: Sendable {
         }
     }
 
-    /// Takes back a `pin`.
+    /// Reverses a `pin`.
     package func unpin(_ layers: [Digest]) { state.withLock { $0.pins.unpin(layers) } }
 
-    /// Whether a snapshot or transfer needs the layer.
+    /// Whether a snapshot or transfer has pinned the layer.
     package func isPinned(_ layer: Digest) -> Bool { state.withLock { $0.pins.isPinned(layer) } }
 
-    /// Moves a damaged layer out of the store, to `target`, which does not exist.
+    /// Moves a damaged layer out of the store to `target`, which must not exist.
     func moveOut(_ layer: Digest, to target: String, evenIfInUse: Bool) throws {
         try state.withLock { state in
             guard evenIfInUse || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
@@ -210,9 +210,9 @@ package final class SnapshotStore: Sendable {
 
     func withRemovalsBlocked(_ body: () -> Void) { state.withLock { _ in body() } }
 
-    /// Moves a layer's directory into place, and makes its name durable unless the layer is not durable itself.
+    /// Moves a layer's directory into the store and, if `isDurable`, syncs the parent directory.
     ///
-    /// An equal layer that is there already is kept.
+    /// An existing copy of the layer is kept.
     func publish(
         _ made: LayerDirectory, as manifest: LayerManifest, isDurable: Bool = true
     ) throws(SnapshotError) {
@@ -223,7 +223,7 @@ package final class SnapshotStore: Sendable {
                 FileTree.remove(made.path)
                 return
             }
-            // Half deleted by hand: names appear by rename.
+            // The target was partly deleted by hand, since layers only ever appear complete.
             FileTree.remove(target)
             code = disk.rename(made.path, target)
         }

@@ -6,13 +6,13 @@ internal import OCI
 internal import Synchronization
 internal import Tasks
 
-/// Writes large layers from peers back to the disk while they are used: their bytes can be had again, and the disk is
-/// slower than the network.
+/// Syncs large pulled layers in the background while they are in use: they can be pulled again, and the disk is slower
+/// than the network.
 ///
-/// Until then a layer has a mark (`LayerDirectory`). A process that is killed loses nothing; after a power cut every marked
-/// layer is read again when the store is opened, and one that is damaged goes back to `pulls`, where a pull goes on with it.
+/// Until it is synced, a layer has a marker (`LayerDirectory`). A killed process loses nothing. After a power failure,
+/// each marked layer is verified at startup, and a damaged one moves to `pulls`, where a pull can resume it.
 final class WriteBack: Sendable {
-    /// A layer that is not on the disk, and the inode of the mark that says so.
+    /// An unsynced layer, and the inode of its marker.
     struct Item: Sendable {
         let layer: Digest
         let mark: UInt64
@@ -24,7 +24,7 @@ final class WriteBack: Sendable {
         var isRunningEarly = false
     }
 
-    /// A directory of the file system that is written back.
+    /// A directory on the file system to sync.
     private let root: String
     private let disk: DiskCalls
     private let state = Mutex(State())
@@ -34,10 +34,10 @@ final class WriteBack: Sendable {
         self.disk = disk
     }
 
-    /// Writes the file system back on another thread and then calls `written` for each item; one such job at a time does it
-    /// for all items that have come meanwhile.
+    /// Syncs the file system on another thread, and then calls `written` for each item.
     ///
-    /// When it fails `written` is not called: the marks stay, and the layers are read again at the next start.
+    /// One job runs at a time, and covers all items queued meanwhile. If it fails, `written` is not called: the markers
+    /// stay, and the layers are checked at the next start.
     func start(_ items: [Item], written: @escaping @Sendable (Item) -> Void) {
         let isFirst = state.withLock { state in
             state.due += items
@@ -54,9 +54,9 @@ final class WriteBack: Sendable {
         }
     }
 
-    /// Begins to write the file system back for somebody who will wait for that later, unless such a job is running.
+    /// Starts syncing the file system ahead of a commit, unless such a job is running.
     ///
-    /// Its result counts for nothing: `PendingWrites` has a descriptor that reports the same failures.
+    /// The result is ignored, because the descriptor of `PendingWrites` reports the same failures.
     func startEarly() {
         guard !state.withLock({ exchange(&$0.isRunningEarly, with: true) }) else { return }
         BlockingThread.detach { [self] in
@@ -75,43 +75,43 @@ final class WriteBack: Sendable {
     }
 }
 
-/// The writes that make one layer, from the first until the layer is durable.
+/// Tracks the writes of one layer until it is durable.
 ///
-/// syncfs(2) reports a failed write-back to the descriptors that were open when it happened, and otherwise only to the first
-/// caller. Several layers are made at once, so each opens its descriptor before its first byte is written.
+/// syncfs(2) reports a failed write-back to the descriptors that were open at the time, and otherwise only to the first
+/// caller. Layers are written concurrently, so each opens its descriptor before its first write.
 package final class PendingWrites: Sendable {
-    /// After so many bytes the disk begins to work, and the commit has little left to wait for.
+    /// Write-back starts after this many bytes, so that the commit has little left to wait for.
     private static let earlyBytes: Int64 = 64 << 20
 
     private let descriptor: FileDescriptor
     private let writeBack: WriteBack
     private let bytes = Atomic<Int64>(0)
 
-    /// `directory` is one of the store's.
+    /// Opens a descriptor on `directory`, which must be in the store.
     init(in directory: String, _ writeBack: WriteBack) throws(SnapshotError) {
         descriptor = try FileDescriptor.directory(directory)
         self.writeBack = writeBack
     }
 
-    /// Says that `count` more bytes were written.
+    /// Reports that `count` more bytes were written.
     package func add(_ count: Int64) { startWriteBackIfDue(bytes.add(count, ordering: .relaxed)) }
 
-    /// Says that `total` bytes were written in all.
+    /// Reports that `total` bytes were written so far.
     package func reach(_ total: Int64) { startWriteBackIfDue(bytes.max(total, ordering: .relaxed)) }
 
     private func startWriteBackIfDue(_ total: (oldValue: Int64, newValue: Int64)) {
         if total.oldValue / Self.earlyBytes != total.newValue / Self.earlyBytes { writeBack.startEarly() }
     }
 
-    /// Writes the file system back; fails if any write to it has failed since these writes began.
+    /// Syncs the file system; throws if any write to it has failed since this object was created.
     func sync(_ shown: String, _ disk: DiskCalls) throws(SnapshotError) {
         guard disk.syncFileSystem(descriptor.number) == 0 else { throw .last("syncfs", shown) }
     }
 }
 
 extension SnapshotStore {
-    /// Call it before files are written that `importDirectory` will make a layer of.
+    /// Starts tracking writes; call it before writing files for `importDirectory`.
     ///
-    /// - Throws: `SnapshotError` when no descriptor is left.
+    /// - Throws: `SnapshotError` if no file descriptor is available.
     package func beginWrites() throws -> PendingWrites { try PendingWrites(in: root, writeBack) }
 }

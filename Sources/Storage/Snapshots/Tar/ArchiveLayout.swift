@@ -2,15 +2,16 @@ package import Archive
 internal import OCI
 package import Transfer
 
-/// The tree that an archive's members make, in memory: nothing on disk can be reached through a member's name.
+/// The tree of an archive's entries, built in memory so that no entry name can reach the disk.
 ///
-/// Links in a member's parents are followed as if the layer, over the chain below it, were the root file system.
+/// Symbolic links in an entry's parents are resolved as if the layer, on top of its lower chain, were the root file
+/// system.
 package struct ArchiveLayout {
-    /// What a file's content comes from.
+    /// The source of a file's content.
     enum Content {
-        /// Numbered in the order of the archive.
+        /// An archive entry, numbered in archive order.
         case data(Int)
-        /// A file of a lower layer, which a hard link names.
+        /// A file of a lower layer that a hard link refers to.
         case lower(layer: Digest, path: [UInt8])
     }
 
@@ -24,7 +25,7 @@ package struct ArchiveLayout {
     }
 
     final class Node {
-        /// Nil for what is only a whiteout.
+        /// Nil for a pure whiteout.
         var inode: Inode?
         var isWhiteout = false
         var isOpaque = false
@@ -40,16 +41,16 @@ package struct ArchiveLayout {
     private let entriesMax: Int
     private let metadataBytesMax: Int
     private var members = 0
-    /// Names and extended attributes of the tree, and the bytes of its paths, link targets and attributes.
+    /// The number of names and extended attributes in the tree.
     private var parts = 0
     private var metadataBytes = 0
-    /// The whole, once `finish` has been called: where each file's content comes from.
+    /// The source of each file's content; set by `finish`.
     private(set) var contents: [[UInt8]: Content] = [:]
 
-    /// A layer over `lower`.
+    /// Creates an empty layer on top of `lower`.
     ///
-    /// It has at most `entriesMax` names and extended attributes, made by as many members, and `metadataBytesMax` bytes
-    /// of paths, link targets and attributes: beyond either no node could read its manifest.
+    /// `entriesMax` limits the archive entries, and also the names and extended attributes. `metadataBytesMax` limits
+    /// the size of paths, link targets and attributes. Beyond either limit, no node could read the manifest.
     package init(
         over lower: MergedTree, entriesMax: Int = LayerManifest.entriesMax,
         metadataBytesMax: Int = LayerManifest.encodedBytesMax
@@ -59,10 +60,11 @@ package struct ArchiveLayout {
         self.metadataBytesMax = metadataBytesMax
     }
 
-    /// Takes one member.
+    /// Adds one archive entry.
     ///
-    /// `content` says which number the file's bytes were stored under, and their chunks.
-    /// - Throws: `ArchiveError.entry` for what a layer cannot have.
+    /// `content` has the number under which a file's bytes were stored, and their chunks.
+    ///
+    /// - Throws: `ArchiveError.entry` for an entry that a layer cannot have.
     mutating func add(_ member: TarEntry, content: (number: Int, chunked: ChunkedContent)?) throws(ArchiveError) {
         members += 1
         guard members <= entriesMax else { throw refuse(member, "there are too many entries") }
@@ -78,7 +80,7 @@ package struct ArchiveLayout {
             parent.isOpaque = true
             return
         }
-        // Marks of aufs, from which the names come: they say nothing about the tree.
+        // Metadata of AUFS, which originated these names; it does not affect the tree.
         if name.starts(with: Self.metadataPrefix) { return }
         if name.starts(with: Self.whiteoutPrefix) {
             let target = Array(name.dropFirst(Self.whiteoutPrefix.count))
@@ -112,14 +114,14 @@ package struct ArchiveLayout {
         node.inode = Inode(entry(member, kind), content: content.map { .data($0.number) })
     }
 
-    /// The child called `name`, made where it is missing; its path has `pathBytes` bytes.
+    /// Returns the child `name`, creating it if necessary; its path has `pathBytes` bytes.
     private mutating func child(
         _ name: [UInt8], of parent: Node, at pathBytes: Int, for member: TarEntry
     ) throws(ArchiveError) -> Node {
         if let known = parent.children[name] { return known }
-        // Links in paths lead deeper than any name says, and a chain of nodes is released recursively.
+        // Symbolic links can lead deeper than any entry's name, and a chain of nodes is deallocated recursively.
         guard pathBytes <= LayerManifest.pathBytesMax else { throw refuse(member, "its path is too long") }
-        // One member's name makes two thousand directories.
+        // A single entry's name can create two thousand directories.
         try count(1, bytes: pathBytes, for: member)
         let node = Node()
         parent.children[name] = node
@@ -130,7 +132,7 @@ package struct ArchiveLayout {
         parent.isEmpty ? name.count : parent.count + 1 + name.count
     }
 
-    /// Counts what a member brings besides its names, before any of it is kept.
+    /// Counts an entry's link target and attributes against the limits, before any of them is stored.
     private mutating func countMetadata(of member: TarEntry) throws(ArchiveError) {
         var bytes = 0
         if member.kind == .symlink {
@@ -173,21 +175,21 @@ package struct ArchiveLayout {
         var entry = LayerEntry(
             path: [], mode: member.mode, uid: member.uid, gid: member.gid, modified: member.modified, kind: kind)
         if case .symlink = kind { entry.mode = 0o777 }
-        // overlayfs' own attributes would redirect or hide what is in other layers.
+        // overlayfs attributes could redirect or hide the content of other layers.
         entry.attributes = member.attributes.filter { !$0.name.starts(with: LayerManifest.overlayAttributePrefix) }
             .sorted()
         switch kind {
         case .file, .directory: break
-        // Linux has no user attributes on anything else (xattr(7)), and containerd passes over them.
+        // Linux allows no user attributes on other file types (xattr(7)), and containerd skips them.
         default: entry.attributes.removeAll { $0.name.starts(with: Array("user.".utf8)) }
         }
         return entry
     }
 
-    /// Gives an inode what the header of its further name says: owner, mode, time, attributes.
+    /// Applies the owner, mode, time and attributes of a hard link's header to its inode.
     ///
-    /// containerd, Docker and podman do so, and their containers run the image. Attributes that the header does not have
-    /// stay, as with tar: GNU tar writes them for the first name only.
+    /// containerd, Docker and podman do the same. Attributes that the header lacks are kept, because GNU tar writes
+    /// them only for the first name.
     private func describe(_ inode: Inode, as member: TarEntry) throws(ArchiveError) {
         var changed = entry(member, inode.entry.kind)
         let given = Set(changed.attributes.map(\.name))
@@ -200,7 +202,7 @@ package struct ArchiveLayout {
         inode.entry = changed
     }
 
-    /// The directory at `components`, made where it is missing, and its path.
+    /// Returns the directory at `components` and its path, creating it if necessary.
     private mutating func directory(
         _ components: ArraySlice<[UInt8]>, of member: TarEntry
     ) throws(ArchiveError) -> (Node, [UInt8]) {
@@ -222,7 +224,7 @@ package struct ArchiveLayout {
                 links += 1
                 guard links <= MergedTree.linksMax else { throw refuse(member, "too many links in its path") }
                 if target.first == UInt8(ascii: "/") { stack.removeAll() }
-                // One that is only known from below is not part of this layer.
+                // A symbolic link inherited from a lower layer is not part of this layer.
                 if node.isInherited {
                     parent.children[name] = nil
                     parts -= 1
@@ -236,7 +238,7 @@ package struct ArchiveLayout {
         return (stack.last?.node ?? root, Array(stack.map(\.name).joined(separator: [UInt8(ascii: "/")])))
     }
 
-    /// A parent that the archive does not have: as it is below, else a plain directory.
+    /// Initialises a parent that the archive omits from the lower layers, or as a default directory.
     private func inherit(_ node: Node, _ path: [[UInt8]]) {
         let found = try? lower.resolve(path.joined(separator: [UInt8(ascii: "/")]).map { $0 }, followsLast: false).node
         var entry = SnapshotStore.defaultRoot
@@ -273,9 +275,9 @@ package struct ArchiveLayout {
         return Inode(entry, content: .lower(layer: layer, path: source))
     }
 
-    /// The layer.
+    /// Builds the layer's manifest.
     ///
-    /// Inodes with several names become hard links; whiteouts that hide nothing more are dropped.
+    /// Inodes with several names become hard links, and redundant whiteouts are dropped.
     package mutating func finish() throws(SnapshotError) -> LayerManifest {
         var entries: [LayerEntry] = []
         var names: [ObjectIdentifier: [Int]] = [:]
@@ -293,7 +295,7 @@ package struct ArchiveLayout {
             var entry = inode.entry
             entry.path = path
             if entry.isDirectory {
-                // A whiteout beside a directory of the same name: the directory replaces what is below.
+                // A whiteout beside a directory of the same name means that the directory replaces the lower one.
                 let isOpaque = !path.isEmpty && (node.isOpaque || node.isWhiteout)
                 entry.kind = .directory(isOpaque: isOpaque)
                 enter(node, path, isBelowOpaque || isOpaque, &pending)
@@ -322,7 +324,7 @@ package struct ArchiveLayout {
 }
 
 extension ArchiveLayout.Node {
-    /// Whether the node stands for a symbolic link of a lower layer, found while a path was followed.
+    /// Whether the node is a symbolic link of a lower layer that was found while resolving a path.
     fileprivate var isInherited: Bool {
         get { isOpaque && inode?.entry.isDirectory == false }
         set { isOpaque = newValue }
@@ -330,11 +332,12 @@ extension ArchiveLayout.Node {
 }
 
 extension ArchiveLayout {
-    /// Takes all members of an archive.
+    /// Adds all entries of an archive.
     ///
-    /// `store` is given each file, the reader that has its content, and its number in the order of the archive; it
-    /// returns the content's chunks.
-    /// - Throws: `ArchiveError` for an archive that is bad or hostile; what `store` throws.
+    /// `store` receives each file, the reader with its content, and its number in archive order; it returns the
+    /// content's chunks.
+    ///
+    /// - Throws: `ArchiveError` for a corrupt or malicious archive; the errors of `store`.
     package mutating func read(
         _ stream: ArchiveStream,
         store: (_ member: TarEntry, _ reader: inout TarReader, _ number: Int) throws -> ChunkedContent

@@ -2,12 +2,13 @@ package import Archive
 internal import Glibc
 package import Transfer
 
-/// The members that a layer's entries are in an OCI archive.
+/// Converts a layer's entries to the entries of an OCI archive.
 enum ArchiveListing {
-    /// Entries with each directory's content right behind it: GNU tar sets a directory's time when it leaves it.
+    /// Sorts entries so that each directory's content directly follows it, because GNU tar sets a directory's time on
+    /// leaving it.
     ///
-    /// In the byte order of paths `a-b` comes between `a` and `a/c`, so that another name of an inode can come first here:
-    /// that one is then the file and the others are links to it.
+    /// This differs from byte order, where `a-b` lies between `a` and `a/c`. Another name of an inode may therefore
+    /// come first; it becomes the file, and the others become links to it.
     static func order(of manifest: LayerManifest) -> [LayerEntry] {
         let slash = UInt8(ascii: "/")
         var entries = manifest.entries.sorted { left, right in
@@ -29,7 +30,7 @@ enum ArchiveListing {
         return entries
     }
 
-    /// The members of an entry: one, and a second for an opaque directory.
+    /// Returns the tar entries for a layer entry: one, or two for an opaque directory.
     static func members(of entry: LayerEntry) -> [TarEntry] {
         let slash = [UInt8(ascii: "/")]
         switch entry.kind {
@@ -49,7 +50,7 @@ enum ArchiveListing {
 }
 
 extension TarEntry {
-    /// A layer's entry as the member called `name`; a whiteout is an empty file.
+    /// Converts a layer entry to the tar entry `name`; a whiteout is an empty file.
     package init(_ entry: LayerEntry, name: [UInt8]) {
         self.init(name: name, kind: .file)
         mode = entry.mode

@@ -8,24 +8,22 @@ package import OCI
 internal import Tasks
 internal import Transfer
 
-/// Layers as OCI archives, in and out.
+/// Imports and exports layers as OCI layer archives.
 package struct LayerArchives: Sendable {
     private let store: SnapshotStore
 
-    /// Holds nothing itself, so that it can be made for one call.
     package init(of store: SnapshotStore) { self.store = store }
 
-    // MARK: In
+    // MARK: Import
 
-    /// Makes a layer of an OCI layer archive: tar, plain or compressed with gzip or zstd, `.wh.` names as deletions.
+    /// Creates a layer from an OCI layer archive: tar, optionally compressed with gzip or zstd, with `.wh.` whiteouts.
     ///
     /// - Parameters:
-    ///   - tar: the archive; its compression is seen from its first bytes.
-    ///   - chain: the layers below. Parents that the archive leaves out look as they do there, and hard links may name
-    ///     files of it.
-    ///   - diffID: digest of the uncompressed archive, when known: the import fails if it is another.
-    /// - Returns: the layer, durable, with its `diffID`.
-    /// - Throws: `ArchiveError` when the archive is bad or hostile, `SnapshotError` when the disk refuses.
+    ///   - tar: the archive; its compression is detected from its first bytes.
+    ///   - chain: the lower layers, which supply omitted parent directories and the targets of hard links.
+    ///   - diffID: the expected digest of the uncompressed archive, if known.
+    /// - Returns: the durable layer, with its `diffID`.
+    /// - Throws: `ArchiveError` for a corrupt or malicious archive; `SnapshotError` for disk errors.
     package func importLayer(
         tar: any ByteSource, over chain: LayerChain = .scratch, diffID: Digest? = nil
     ) async throws -> LayerDescriptor {
@@ -67,7 +65,7 @@ package struct LayerArchives: Sendable {
         return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: actual)
     }
 
-    /// Writes a member's content to a file of its own, and cuts and hashes it on the way.
+    /// Writes an entry's content to its own file, chunking and hashing it on the way.
     private func write(_ member: TarEntry, from reader: inout TarReader, to path: String) throws -> ChunkedContent {
         let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
         var cutter = ContentCutter(size: member.size, hashRanges: store.checksums.recording(ContentCutter.hash))
@@ -84,15 +82,15 @@ package struct LayerArchives: Sendable {
         return cutter.finish()
     }
 
-    // MARK: Out
+    // MARK: Export
 
-    /// Writes the layer as an OCI layer archive, uncompressed.
+    /// Writes a layer as an uncompressed OCI layer archive.
     ///
-    /// The same layer gives the same bytes on every node. `latest`, in seconds since 1970, is the time of all files that are
-    /// newer; nil leaves theirs. `headerWritten` is called between the header of each member and its content.
+    /// A layer produces the same bytes on every node. `latest`, in Unix seconds, clamps the file times. `headerWritten`
+    /// is called between each entry's header and its content.
     ///
-    /// - Returns: the diff id, digest of all that was written.
-    /// - Throws: what `sink` throws; `SnapshotError`, with `.corruptLayer` before any damaged byte is written.
+    /// - Returns: the diff id, which is the digest of all bytes written.
+    /// - Throws: the errors of `sink`; `SnapshotError`, with `.corruptLayer` before any damaged byte is written.
     package func exportTar(
         _ layer: Digest, latest: Int64? = nil, to sink: (UnsafeRawBufferPointer) throws -> Void,
         headerWritten: (TarEntry) -> Void = { _ in }
@@ -121,5 +119,5 @@ package struct LayerArchives: Sendable {
     }
 }
 
-/// A blob is read through as the archive that it holds.
+/// Lets a blob be read as an archive.
 extension BlobReader: ByteSource {}
