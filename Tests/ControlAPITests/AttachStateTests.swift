@@ -3,15 +3,15 @@ import Testing
 
 /// What an attached client sees of a build that changes its home.
 struct AttachStateTests {
-    private typealias Look = (second: Int, sight: AttachState.Sight, step: AttachState.Step)
+    private typealias Look = (second: Int, status: AttachState.BuildStatus, step: AttachState.Step)
 
     /// `whole` are the seconds at which a log that is followed comes to its end.
     private func check(wasRunning: Bool = false, whole: Set<Int> = [], _ looks: [Look]) {
-        var course = AttachState(wasRunning: wasRunning)
+        var state = AttachState(wasRunning: wasRunning)
         for look in looks {
-            let step = course.next(look.sight, now: .seconds(look.second))
+            let step = state.next(look.status, now: .seconds(look.second))
             #expect(step == look.step, "at \(look.second) s")
-            if whole.contains(look.second) { course.followed() }
+            if whole.contains(look.second) { state.followed() }
         }
     }
 
@@ -28,7 +28,7 @@ struct AttachStateTests {
     }
 
     @Test func `the failure of a home that stops counts only if the build does not go on`() {
-        let stopped = AttachState.Sight.interrupted(created: 1, ago: .zero)
+        let stopped = AttachState.BuildStatus.interrupted(created: 1, ago: .zero)
         check([(0, stopped, .announceLoss), (1, .running(created: 2), .follow(created: 2))])
         check([(0, stopped, .announceLoss), (45, stopped, .end(showsLog: true))])
         check([(0, .interrupted(created: 1, ago: .seconds(45)), .end(showsLog: true))])

@@ -30,7 +30,7 @@ struct FailureTests {
 
     @Test(arguments: [1, 50, 400, 3000, 100_000])
     func `trailers are bounded whatever the Dockerfile, and keep the lines that failed`(lines: Int) throws {
-        let error = BuildFailure.rpcError(for: Self.failure(lines: lines, at: Int32(max(1, lines - 5))))
+        let error = ErrorStatus.rpcError(for: Self.failure(lines: lines, at: Int32(max(1, lines - 5))))
         let encoded = error.metadata.reduce(error.message.utf8.count) {
             $0 + $1.key.utf8.count + $1.value.encoded().utf8.count
         }
@@ -38,8 +38,8 @@ struct FailureTests {
         let bytes = try #require(error.metadata[binaryValues: "grpc-status-details-bin"].first { _ in true })
         let status = try Google_Rpc_Status(serializedBytes: bytes)
         #expect(status.code == 2)
-        #expect(status.details.contains { $0.typeURL == BuildFailure.exitType })
-        let source = try #require(status.details.first { $0.typeURL == BuildFailure.sourceType })
+        #expect(status.details.contains { $0.typeURL == ErrorStatus.exitType })
+        let source = try #require(status.details.first { $0.typeURL == ErrorStatus.sourceType })
         let json = try #require(try JSONSerialization.jsonObject(with: source.value) as? [String: Any])
         let info = try #require(json["info"] as? [String: Any])
         let data = try #require((info["data"] as? String).flatMap { Data(base64Encoded: $0) })
@@ -50,7 +50,7 @@ struct FailureTests {
     @Test func `a client is told why its own policy refused a source`() throws {
         var error = BuildError("not allowed")
         error.denyMessages = ["too old", "use another"]
-        let detail = try #require(BuildFailure.status(of: error).details.first)
+        let detail = try #require(ErrorStatus.status(of: error).details.first)
         #expect(detail.typeURL == "github.com/moby/buildkit/policysession.DecisionResponse+json")
         #expect(
             String(decoding: detail.value, as: UTF8.self)
@@ -58,8 +58,8 @@ struct FailureTests {
     }
 
     @Test func `a message of any length and script fits`() {
-        let error = BuildFailure.rpcError(for: BuildError(String(repeating: "ß", count: 50_000)))
-        #expect(error.message.utf8.count <= BuildFailure.messageBytesMax + 8)
+        let error = ErrorStatus.rpcError(for: BuildError(String(repeating: "ß", count: 50_000)))
+        #expect(error.message.utf8.count <= ErrorStatus.messageBytesMax + 8)
         #expect(error.code == .unknown)
     }
 
@@ -70,7 +70,7 @@ struct FailureTests {
             $0.exec.mounts = [.with { $0.dest = "/" }, .with { $0.dest = "/cache" }]
         }
         func detail() throws -> [String: Any]? {
-            let found = BuildFailure.status(of: error).details.first { $0.typeURL == BuildFailure.solveType }
+            let found = ErrorStatus.status(of: error).details.first { $0.typeURL == ErrorStatus.solveType }
             return try found.map { try #require(try JSONSerialization.jsonObject(with: $0.value) as? [String: Any]) }
         }
         #expect(try detail() == nil)
@@ -101,17 +101,17 @@ struct FailureTests {
             $0.message = "no"
             $0.details = [.with { $0.value = Data(count: 300_000) }, .with { $0.typeURL = "small" }]
         }
-        let error = BuildFailure.rpcError(for: ReturnedError(status: status))
+        let error = ErrorStatus.rpcError(for: ReturnedError(status: status))
         let kept = error.metadata[binaryValues: "grpc-status-details-bin"].first { _ in true }
             .flatMap { try? Google_Rpc_Status(serializedBytes: $0) }
         #expect(kept?.details.map(\.typeURL) == ["small"])
     }
 
     @Test func `errors of the session and of cancellation have the codes that clients expect`() {
-        #expect(BuildFailure.rpcError(for: RPCError(code: .notFound, message: "x")).code == .unknown)
-        #expect(BuildFailure.rpcError(for: CancellationError()).code == .cancelled)
+        #expect(ErrorStatus.rpcError(for: RPCError(code: .notFound, message: "x")).code == .unknown)
+        #expect(ErrorStatus.rpcError(for: CancellationError()).code == .cancelled)
         var cancelled = BuildError("context canceled")
         cancelled.isCancelled = true
-        #expect(BuildFailure.rpcError(for: cancelled).code == .cancelled)
+        #expect(ErrorStatus.rpcError(for: cancelled).code == .cancelled)
     }
 }

@@ -271,7 +271,7 @@ struct GatewayFlowTests {
                 }, metadata: Harness.metadata("b1"))
             #expect(String(decoding: file.data, as: UTF8.self) == "hello world")
             _ = try await solved
-            #expect(backend.builds[0].request.asksSessionForExporters)
+            #expect(backend.builds[0].request.usesSessionExporter)
         }
     }
 

@@ -39,7 +39,7 @@ struct Harness: Sendable {
             history: history, cluster: LoneNode(), logger: logger)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try await server.run() }
-            let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketWatch())
+            let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketPoller())
             let transport = HTTP2ClientTransport(socket, tls: nil, authority: "localhost")
             try await withGRPCClient(transport: transport) { client in
                 try await body(

@@ -106,7 +106,7 @@ struct HistoryTests {
             let bytes = try await Self.content(harness, record.externalError.digest)
             let status = try Google_Rpc_Status(serializedBytes: bytes)
             #expect(status.message == record.error.message && status.code == record.error.code)
-            #expect(status.details.map(\.typeURL) == [BuildFailure.vertexType])
+            #expect(status.details.map(\.typeURL) == [ErrorStatus.vertexType])
         }
     }
 
@@ -114,10 +114,10 @@ struct HistoryTests {
         try await Harness.run { harness in
             try await Self.solve(harness, "old")
             try await harness.control.listenBuildHistory(.init()) { response in
-                var heard: [String] = []
+                var recordActivity: [String] = []
                 for try await event in response.messages {
-                    heard.append("\(event.record.ref) \(event.type) \(event.record.pinned)")
-                    switch heard.count {
+                    recordActivity.append("\(event.record.ref) \(event.type) \(event.record.pinned)")
+                    switch recordActivity.count {
                     case 1:
                         _ = try await harness.control.updateBuildHistory(
                             .with {
@@ -131,7 +131,7 @@ struct HistoryTests {
                                 $0.delete = true
                             })
                     default:
-                        #expect(heard == ["old complete false", "old complete true", "old deleted false"])
+                        #expect(recordActivity == ["old complete false", "old complete true", "old deleted false"])
                         return
                     }
                 }
@@ -221,11 +221,11 @@ struct HistoryTests {
 
     @Test func `the digest of an image is no host that one logs in to`() {
         let image = "oci-layout://layouts@\(Digest.of([1]))"
-        #expect(RecordedAttributes.withoutSecrets(["context:base": image]) == ["context:base": image])
+        #expect(SecretRedaction.redactingSecrets(["context:base": image]) == ["context:base": image])
     }
 
     @Test func `secrets stay out of records`() {
-        let kept = RecordedAttributes.withoutSecrets([
+        let kept = SecretRedaction.redactingSecrets([
             "build-arg:NPM_TOKEN": "abc", "build-arg:VERSION": "1", "context": "https://token@host/a.git",
             "build-arg:HTTP_PROXY": "http://u:p@proxy:1/ and http://v:q@other", "source": "ssh://git@host/a.git",
             "cache-imports": #"[{"Type":"s3","Attrs":{"bucket":"b","secret_access_key":"k"}}]"#,

@@ -41,7 +41,7 @@ final class MemoryHistory: BuildHistory {
     func keepImage(_ root: Descriptor) -> [HistoryBlob] { [HistoryBlob(digest: root.digest, size: root.size)] }
     func finish(_ entry: HistoryEntry) { put(entry) }
 
-    func finishWithCopy(_ entry: HistoryEntry) { put(entry) }
+    func finishReplicated(_ entry: HistoryEntry) { put(entry) }
 
     func outlines(noOlderThan age: Duration) -> [HistoryEntry] {
         state.withLock { $0.entries.values.map(\.outline) }.sorted { $0.created < $1.created }

@@ -165,7 +165,7 @@ struct RealClientTests {
         let backend = RecordingBackend(
             .init(
                 frontend: { build, _, _ in
-                    build.note("waiting")
+                    build.observe("waiting")
                     try await Task.sleep(for: .seconds(60))
                     return BuildResult(references: .none)
                 }))

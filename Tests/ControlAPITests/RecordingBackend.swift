@@ -71,14 +71,14 @@ final class RecordingBuild: BuildHandle {
         self.behaviour = behaviour
     }
 
-    var storyText: [UInt8]? { nil }
+    var timeline: [UInt8]? { nil }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
 
     var calls: [String] { state.withLock { $0.calls } }
     var warnings: [BuildWarning] { state.withLock { $0.warnings } }
     var finished: [BuildResult] { state.withLock { $0.results } }
-    func note(_ call: String) { state.withLock { $0.calls.append(call) } }
+    func observe(_ call: String) { state.withLock { $0.calls.append(call) } }
     func nextNumber() -> Int {
         state.withLock { state in
             state.number += 1
@@ -102,12 +102,12 @@ final class RecordingBuild: BuildHandle {
     }
 
     func read(_ caches: [CacheOption]) async throws {
-        note("read caches " + caches.map { "\($0.type) \($0.attributes["ref"] ?? "-")" }.joined(separator: ", "))
+        observe("read caches " + caches.map { "\($0.type) \($0.attributes["ref"] ?? "-")" }.joined(separator: ", "))
     }
 
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
-        note("load \(definition.def.count)" + (policies.isEmpty ? "" : " \(policies.map(\.rules.count))"))
-        if let frontend = Self.frontend { note("load for \(frontend)") }
+        observe("load \(definition.def.count)" + (policies.isEmpty ? "" : " \(policies.map(\.rules.count))"))
+        if let frontend = Self.frontend { observe("load for \(frontend)") }
         return try await behaviour.load(self, definition)
     }
 
@@ -124,17 +124,17 @@ final class RecordingBuild: BuildHandle {
     func runFrontend(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
-        note("frontend \(name)")
+        observe("frontend \(name)")
         return try await behaviour.frontend(self, name, attributes)
     }
 
     func evaluate(_ reference: BuildReference) async throws {
-        note("evaluate \(reference.id)")
+        observe("evaluate \(reference.id)")
         try await behaviour.evaluate(self, reference)
     }
 
     func readFile(_ reference: BuildReference, path: String, range: Range<Int64>?) async throws -> [UInt8] {
-        note("readFile \(reference.id) \(path) \(range.map { "\($0)" } ?? "whole")")
+        observe("readFile \(reference.id) \(path) \(range.map { "\($0)" } ?? "whole")")
         guard path == "/hello" else { throw BuildError("open \(path): no such file or directory") }
         let bytes = Array("hello world".utf8)
         guard let range else { return bytes }
@@ -142,17 +142,17 @@ final class RecordingBuild: BuildHandle {
     }
 
     func stat(_ reference: BuildReference, path: String) async throws -> FileStat {
-        note("stat \(path)")
+        observe("stat \(path)")
         return FileStat(path: path, mode: S_IFDIR | 0o755)
     }
 
     func readDirectory(_ reference: BuildReference, path: String, pattern: String?) async throws -> [FileStat] {
-        note("readDir \(path) \(pattern ?? "-")")
+        observe("readDir \(path) \(pattern ?? "-")")
         return [FileStat(path: "a", mode: S_IFREG | 0o644, size: 3), FileStat(path: "b", mode: S_IFLNK | 0o777)]
     }
 
     func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource {
-        note("resolve \(query.source.identifier) \(query.platform?.description ?? "-") \(query.needsConfig)")
+        observe("resolve \(query.source.identifier) \(query.platform?.description ?? "-") \(query.needsConfig)")
         var resolved = ResolvedSource(
             source: query.source, digest: Digest.of(Array("x".utf8)), config: Array("{}".utf8))
         if query.attestedTypes != nil { resolved.attestations = Self.attestations }
@@ -173,16 +173,16 @@ final class RecordingBuild: BuildHandle {
     func newContainer(_ request: ContainerRequest) async throws -> any BuildContainer {
         for mount in request.mounts {
             switch mount.tree {
-            case .none: note("mount \(mount.mount.dest)")
-            case .reference(let reference): note("mount \(mount.mount.dest) of \(reference.id)")
-            case .ofFailure(let id): note("mount \(mount.mount.dest) of failure \(id)")
+            case .none: observe("mount \(mount.mount.dest)")
+            case .reference(let reference): observe("mount \(mount.mount.dest) of \(reference.id)")
+            case .ofFailure(let id): observe("mount \(mount.mount.dest) of failure \(id)")
             }
         }
         return behaviour.container()
     }
 
     func run(exporting result: BuildResult) async throws -> [String: String] {
-        note("finish")
+        observe("finish")
         state.withLock { $0.results.append(result) }
         defer { endEvents() }
         let response = try await behaviour.finish(self, result)
@@ -199,7 +199,7 @@ final class RecordingBuild: BuildHandle {
     func handOver() async { await abandon(reason: "handed over") }
 
     func abandon(reason: String) async {
-        note("abandon \(reason)")
+        observe("abandon \(reason)")
         endEvents()
     }
 
@@ -234,7 +234,7 @@ struct LoneNode: ClusterView {
     func diagnose() async -> [Finding] { [] }
     func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageNews) async throws -> Void
+        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
         guard nodes.isEmpty || nodes == ["n1"] else { throw BuildError("no member is called \(nodes)") }
         try await tell("n1", .record(CacheUsage(id: "\(request)", kind: "regular", size: 10, created: 0)))

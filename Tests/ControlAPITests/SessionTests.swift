@@ -241,7 +241,7 @@ struct SessionTests {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 do {
-                    build.note("asking")
+                    build.observe("asking")
                     _ = try await build.request.session?.secret("never")
                 } catch {
                     failure.withLock { $0 = "\(error)" }
@@ -270,7 +270,7 @@ struct SessionTests {
         let failure = Mutex<String?>(nil)
         let backend = RecordingBackend(
             .init(finish: { build, _ in
-                defer { build.note("done") }
+                defer { build.observe("done") }
                 let error = await #expect(throws: (any Error).self) { try await build.request.session?.secret("never") }
                 failure.withLock { $0 = error.map { "\($0)" } }
                 return [:]
@@ -344,7 +344,7 @@ struct SessionTests {
     ) async throws {
         let backend = RecordingBackend(
             .init(finish: { build, _ in
-                defer { build.note("done") }
+                defer { build.observe("done") }
                 try await use(try #require(build.request.session))
                 return [:]
             }))

@@ -155,9 +155,9 @@ struct StatusTests {
         let bytes = [UInt8](repeating: 65, count: StatusBatch.logBytesMax + 10)
         let messages = StatusBatch.messages(of: [
             Self.progress(), Self.progress(started: 1), Self.progress(started: 1, completed: 2),
-            .status(StatusProgress(id: "pull", vertex: Self.vertex, current: 1, total: 9, timestamp: 1)),
-            .status(StatusProgress(id: "other", vertex: Self.vertex, timestamp: 1)),
-            .status(StatusProgress(id: "pull", vertex: Self.vertex, current: 9, total: 9, timestamp: 2)),
+            .status(VertexStatus(id: "pull", vertex: Self.vertex, current: 1, total: 9, timestamp: 1)),
+            .status(VertexStatus(id: "other", vertex: Self.vertex, timestamp: 1)),
+            .status(VertexStatus(id: "pull", vertex: Self.vertex, current: 9, total: 9, timestamp: 2)),
             .log(VertexLog(vertex: Self.vertex, timestamp: 1, stream: 2, bytes: bytes)),
         ])
         #expect(messages.count == 2)

@@ -53,7 +53,7 @@ struct TLSTests {
                 authority: directory + "/ca.pem", certificate: "\(directory)/\(certificate).pem",
                 key: "\(directory)/\(certificate).key"))
         let socket = try await Socket.connect(
-            host: "127.0.0.1", port: port, within: .seconds(5), on: try SocketWatch())
+            host: "127.0.0.1", port: port, within: .seconds(5), on: try SocketPoller())
         let transport = HTTP2ClientTransport(socket, tls: tls, authority: "localhost")
         return try await withGRPCClient(transport: transport) { client in
             var options = CallOptions.defaults

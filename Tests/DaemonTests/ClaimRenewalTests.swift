@@ -109,7 +109,7 @@ struct ClaimRenewalTests {
         let isOver = Promise<Void>()
         async let ended = keeping.carryOut(under: claim) { [record = record(on: arbiters.selfID)] in
             try await isOver.value
-            return .finished(record, merged: false, moved: MovedBytes(), seconds: 1)
+            return .finished(record, merged: false, moved: TransferredBytes(), seconds: 1)
         }
         do {
             try await body()

@@ -17,13 +17,13 @@ struct ClusterUsageTests {
     /// What each node has said, in its order.
     private static func ask(
         _ node: Node, _ request: UsageRequest, at names: [String] = []
-    ) async throws -> [String: [UsageNews]] {
-        let news = Mutex<[String: [UsageNews]]>([:])
+    ) async throws -> [String: [UsageEvent]] {
+        let news = Mutex<[String: [UsageEvent]]>([:])
         try await node.usage(request, at: names) { name, word in news.withLock { $0[name, default: []].append(word) } }
         return news.withLock(\.self)
     }
 
-    private static func blobs(_ news: [UsageNews]?) -> [String] {
+    private static func blobs(_ news: [UsageEvent]?) -> [String] {
         (news ?? []).compactMap {
             if case .record(let usage) = $0, usage.id.hasPrefix("sha256:") { usage.id } else { nil }
         }

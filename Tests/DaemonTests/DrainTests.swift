@@ -161,7 +161,7 @@ struct DrainTests {
         answers += [admits(2, at: 1), admits(1, at: 4), admits(1, at: 6), admits(0, at: 100)]
         door.buildEnded(of: ObjectIdentifier(objects[0]), at: start + .seconds(100))
         #expect(answers == [true, true, false, true, false, true])
-        #expect([104, 105].map { door.clientsAtWork(at: start + .seconds($0)) } == [1, 0])
+        #expect([104, 105].map { door.activeClients(at: start + .seconds($0)) } == [1, 0])
     }
 
     @Test func `a root of a newer or damaged version is refused, and keeps its layers`() throws {

@@ -102,7 +102,7 @@ struct MovingBuildTests {
                 try await TestCluster.wait("the copy is there") { try !other.store.leastRecentlyUsed(1).isEmpty }
                 var entry = HistoryEntry(reference: "b", created: UnixTime.now())
                 entry.completed = entry.created
-                try await coordinator.history.finishWithCopy(entry)
+                try await coordinator.history.finishReplicated(entry)
                 await coordinator.stop(leaving: false)
             }
             #expect(await other.history.entries(of: ["b"]).count == 1)

@@ -107,7 +107,7 @@ struct PeerMessageTests {
     }
 
     @Test func `what was moved survives the way, as far as it makes sense`() throws {
-        var moved = MovedBytes()
+        var moved = TransferredBytes()
         (moved.pulled, moved.prefetched, moved.deduplicated, moved.resumed) = (9, 4, 5, 6)
         (moved.leftOut, moved.registry) = (7, 8)
         moved.served = [PeerID(rawValue: 3): 2, PeerID(rawValue: .max): 7]

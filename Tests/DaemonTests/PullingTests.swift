@@ -161,14 +161,14 @@ struct PullingTests {
             let prefetcher = Prefetcher(fetcher(of: node, dialer, period: .seconds(8)), jobs: node.jobs)
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
             prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
-            var moved = MovedBytes()
+            var moved = TransferredBytes()
             try await TestCluster.wait("it has come") {
                 moved = prefetcher.claim(chain)
                 return moved.pulled > 0
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")
             #expect(moved.served == [holder.selfID: 300_000])
-            #expect(prefetcher.claim(chain) == MovedBytes())
+            #expect(prefetcher.claim(chain) == TransferredBytes())
         }
     }
 

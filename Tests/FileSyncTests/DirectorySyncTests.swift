@@ -85,16 +85,16 @@ internal import Testing
         for id in 0..<count { forward.send(.of(.packetData, id: id)) }
         forward.end()
         var (asked, ended, openMax) = (0, 0, 0)
-        let (packets, noteEnd) = (forward.packets, PacketWire())
+        let (packets, recordEnd) = (forward.packets, PacketWire())
         _ = try await DirectoryReceiver(root: target.path, isPrivate: true).run(
             packets: packets.map { packet in
-                if packet.type == .packetData { noteEnd.send(packet) }
+                if packet.type == .packetData { recordEnd.send(packet) }
                 return packet
             }
         ) { packet in
             backward.send(packet)
             guard packet.type == .packetReq else { return }
-            (asked, ended) = (asked + 1, noteEnd.sent.count)
+            (asked, ended) = (asked + 1, recordEnd.sent.count)
             openMax = max(openMax, asked - ended)
         }
         #expect(openMax == 4_096 && asked == count && backward.count(of: .packetFin) == 1)
@@ -178,8 +178,8 @@ internal import Testing
         let receiver = DirectoryReceiver(root: target.path, comparison: .checkedMetadata)
         _ = try await Exchange.run(DirectorySender(root: one.path), receiver)
         let again = try await Exchange.run(DirectorySender(root: one.path), receiver)
-        #expect(again.outcome.entries == 0 && again.outcome.bytes == 0 && !again.outcome.isOtherTree)
-        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isOtherTree)
+        #expect(again.outcome.entries == 0 && again.outcome.bytes == 0 && !again.outcome.isDifferentDirectory)
+        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isDifferentDirectory)
         let whole = DirectoryReceiver(root: target.path, comparison: .none)
         _ = try await Exchange.run(DirectorySender(root: other.path), whole)
         #expect(target.text("f") == "from-api")
@@ -200,11 +200,11 @@ internal import Testing
                 utimensat(AT_FDCWD, "\(tree.path)/f\(number)", [time, time], 0)
             }
         }
-        let receiver = DirectoryReceiver(root: target.path, comparison: .doubtedMetadata)
+        let receiver = DirectoryReceiver(root: target.path, comparison: .untrustedMetadata)
         _ = try await Exchange.run(DirectorySender(root: one.path), receiver)
         let again = try await Exchange.run(DirectorySender(root: one.path), receiver).outcome
-        #expect(again.entries == 0 && !again.isOtherTree)
-        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isOtherTree)
+        #expect(again.entries == 0 && !again.isDifferentDirectory)
+        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isDifferentDirectory)
     }
 
     @Test func `merging keeps what was there and takes the owner it is told`() async throws {

@@ -29,7 +29,7 @@ struct CompressionTests {
 
     @Test
     func `a message that is larger than it looks is refused`() {
-        #expect(throws: GzipMessage.Fault.tooLarge(max: 4_999)) {
+        #expect(throws: GzipMessage.Failure.tooLarge(max: 4_999)) {
             try GzipMessage.inflated(Self.zerosInGzip, bytesMax: 4_999)
         }
     }
@@ -37,11 +37,11 @@ struct CompressionTests {
     @Test
     func `damaged messages are refused wherever they end`() {
         for count in 0..<Self.helloInGzip.count {
-            #expect(throws: GzipMessage.Fault.damaged("it ends too early")) {
+            #expect(throws: GzipMessage.Failure.damaged("it ends too early")) {
                 try GzipMessage.inflated(Array(Self.helloInGzip.prefix(count)), bytesMax: 100)
             }
         }
-        #expect(throws: GzipMessage.Fault.self) { try GzipMessage.inflated(Self.hello, bytesMax: 100) }
+        #expect(throws: GzipMessage.Failure.self) { try GzipMessage.inflated(Self.hello, bytesMax: 100) }
     }
 
     @Test

@@ -139,7 +139,7 @@ struct EchoServer: Sendable {
     }
 
     func withBulkCall(_ method: MethodDescriptor, _ body: (BulkCall) async throws -> Void) async throws {
-        let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketWatch())
+        let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketPoller())
         let transport = HTTP2ClientTransport(socket, tls: nil, authority: "localhost")
         try await withGRPCClient(transport: transport) { _ in
             try await transport.withBulkCall(method, metadata: [:], body)
@@ -149,7 +149,7 @@ struct EchoServer: Sendable {
     func withClient<Value: Sendable>(
         _ body: (GRPCClient<HTTP2ClientTransport>) async throws -> Value
     ) async throws -> Value {
-        let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketWatch())
+        let socket = try await Socket.connect(path: path, within: .seconds(5), on: try SocketPoller())
         return try await withGRPCClient(
             transport: HTTP2ClientTransport(socket, tls: nil, authority: "localhost"), handleClient: body)
     }

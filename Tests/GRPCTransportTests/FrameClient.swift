@@ -65,7 +65,7 @@ final class FrameClient {
     private var position = 0
 
     init(_ server: EchoServer, opening: [UInt8]? = nil) async throws {
-        socket = try await Socket.connect(path: server.path, within: .seconds(5), on: try SocketWatch())
+        socket = try await Socket.connect(path: server.path, within: .seconds(5), on: try SocketPoller())
         // A window of 1 GiB for streams and connection.
         let settings = Frame(.settings, [0, 4] + Frame.bytes(1 << 30))
         try await socket.write(

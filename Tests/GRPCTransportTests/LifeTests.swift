@@ -10,7 +10,7 @@ struct LifeTests {
     func `a handler ends when its client cancels`(method: MethodDescriptor) async throws {
         let (events, happened) = AsyncStream<Bool>.makeStream()
         var limits = HTTP2Limits()
-        limits.cancellationGrace = .milliseconds(10)
+        limits.cancellationGracePeriod = .milliseconds(10)
         try await EchoServer.run(EchoService(hanging: { happened.yield($0) }), limits: limits) { server, _ in
             try await server.withClient { client in
                 var event = events.makeAsyncIterator()

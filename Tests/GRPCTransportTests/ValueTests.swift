@@ -23,11 +23,11 @@ struct ValueTests {
     @Test
     func `compressed and too large messages are faults`() {
         var reader = MessageReader(bytesMax: 200)
-        #expect(throws: MessageReader.Fault.compressed) {
+        #expect(throws: MessageReader.Failure.compressed) {
             try [1, 0, 0, 0, 1].withUnsafeBytes { (bytes) in try reader.take(bytes) { _, _ in } }
         }
         reader = MessageReader(bytesMax: 200)
-        #expect(throws: MessageReader.Fault.tooLarge(bytes: 201, max: 200)) {
+        #expect(throws: MessageReader.Failure.tooLarge(bytes: 201, max: 200)) {
             try [UInt8]([0, 0, 0, 0, 201]).withUnsafeBytes { try reader.take($0) { _, _ in } }
         }
     }
@@ -51,12 +51,12 @@ struct ValueTests {
         ("plain", "plain"), ("100 %", "100 %25"), ("a\nb", "a%0Ab"), ("»", "%C2%BB"), ("", ""),
     ])
     func `status texts are escaped and read again`(text: String, escaped: String) {
-        #expect(StatusText.encoded(text) == escaped)
-        #expect(StatusText.decoded(escaped) == text)
+        #expect(GRPCMessageEncoding.encoded(text) == escaped)
+        #expect(GRPCMessageEncoding.decoded(escaped) == text)
     }
 
     @Test(arguments: [("%", "%"), ("%4", "%4"), ("%zz1", "%zz1"), ("%41%", "A%")])
-    func `what is no escape stays`(escaped: String, text: String) { #expect(StatusText.decoded(escaped) == text) }
+    func `what is no escape stays`(escaped: String, text: String) { #expect(GRPCMessageEncoding.decoded(escaped) == text) }
 
     @Test
     func `only gRPC calls are taken`() {
@@ -98,14 +98,14 @@ struct ValueTests {
     @Test
     func `frames without content are allowed in proportion and at a rate`() {
         let start = ContinuousClock.now
-        var guardian = FloodGuard(now: start)
+        var floodGuard = FloodGuard(now: start)
         func allowed(at now: ContinuousClock.Instant) -> Int {
             var count = 0
-            while guardian.idleFrame(now: now) { count += 1 }
+            while floodGuard.idleFrame(now: now) { count += 1 }
             return count
         }
         #expect(allowed(at: start) == 10_000)
-        guardian.usefulFrame()
+        floodGuard.usefulFrame()
         #expect(allowed(at: start) == 8)
         #expect(allowed(at: start + .seconds(1)) == 100)
     }
@@ -113,14 +113,14 @@ struct ValueTests {
     @Test
     func `resets count only for calls without an answer`() {
         let start = ContinuousClock.now
-        var guardian = FloodGuard(now: start)
+        var floodGuard = FloodGuard(now: start)
         func allowed() -> Int {
             var count = 0
-            while guardian.unansweredReset(now: start) { count += 1 }
+            while floodGuard.unansweredReset(now: start) { count += 1 }
             return count
         }
         #expect(allowed() == 1_000)
-        guardian.callAnswered()
+        floodGuard.callAnswered()
         #expect(allowed() == 1)
     }
 }

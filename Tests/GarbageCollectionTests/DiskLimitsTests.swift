@@ -13,7 +13,7 @@ struct DiskLimitsTests {
             small[2]
                 == GCPolicy(
                     reservedBytes: Self.gigabyte, bytesMax: 8 * Self.gigabyte, freeBytesMin: 2 * Self.gigabyte))
-        #expect(small[1].keepDuration > 0 && small[1].bytesMax == small[2].bytesMax && small[3].takesAll)
+        #expect(small[1].keepDuration > 0 && small[1].bytesMax == small[2].bytesMax && small[3].includesAll)
         let large = DiskLimits().policies(on: 1_000 * Self.gigabyte)[3]
         #expect(large.reservedBytes == 10 * Self.gigabyte && large.bytesMax == 100 * Self.gigabyte)
     }
@@ -28,7 +28,7 @@ struct DiskLimitsTests {
         policy.reserved = .percent(10)
         limits.policies = [policy]
         let own = GCPolicy(filters: ["type==regular"], reservedBytes: 100)
-        #expect(limits.policies(on: 1_000) == [own, GCPolicy(takesAll: true, freeBytesMin: 7)])
+        #expect(limits.policies(on: 1_000) == [own, GCPolicy(includesAll: true, freeBytesMin: 7)])
         limits.minimumFree = nil
         #expect(limits.policies(on: 1_000) == [own])
         #expect(limits.ceiling(on: 1_000, share: 1_000) == DiskCeiling(bytesMax: 600, freeBytesMin: 100))
@@ -122,7 +122,7 @@ struct DiskLimitsTests {
     func `a collection for the ceiling leaves room for the work and for some more`(room: Int64) {
         let ceiling = DiskCeiling(bytesMax: 900, freeBytesMin: 100)
         let policy = ceiling.policy(for: room)
-        #expect(policy.takesAll && policy.keepDuration == 0 && policy.reservedBytes == 0 && policy.bytesMax > 0)
+        #expect(policy.includesAll && policy.keepDuration == 0 && policy.reservedBytes == 0 && policy.bytesMax > 0)
         guard room < 900 else { return }
         #expect(ceiling.admits(room + 10, total: policy.bytesMax, free: policy.freeBytesMin))
     }

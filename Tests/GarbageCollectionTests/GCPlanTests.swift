@@ -31,7 +31,7 @@ struct GCPlanTests {
     ]
 
     @Test(arguments: [
-        (GCPolicy(), ["old", "new"]), (GCPolicy(takesAll: true), ["mine", "old", "new"]),
+        (GCPolicy(), ["old", "new"]), (GCPolicy(includesAll: true), ["mine", "old", "new"]),
         (GCPolicy(keepDuration: 20), ["old"]), (GCPolicy(reservedBytes: 30), ["old"]),
         (GCPolicy(bytesMax: 20), ["old", "new"]), (GCPolicy(freeBytesMin: 105), ["old"]),
         (GCPolicy(freeBytesMin: 90), []), (GCPolicy(filters: ["id==new"]), ["new"]),

@@ -167,7 +167,7 @@ internal import Worker
         #expect(!disk.collects && disk.reserved == .percent(10) && disk.minimumFree == .bytes(5_000))
         let policies = try #require(disk.policies)
         #expect(policies.map(\.keepDuration) == [172_800_000_000_000, 60_000_000_000])
-        #expect(policies.map(\.takesAll) == [false, true] && policies.map(\.filters.count) == [2, 0])
+        #expect(policies.map(\.includesAll) == [false, true] && policies.map(\.filters.count) == [2, 0])
         #expect(policies.map(\.maximum) == [.bytes(512 << 20), nil])
         #expect(policies.map(\.reserved) == [nil, .bytes(1_024_000_000)] && policies[1].minimumFree == .percent(20))
     }

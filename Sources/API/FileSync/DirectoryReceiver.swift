@@ -15,7 +15,7 @@ package struct DirectoryReceiver: Sendable {
         /// So too, but some small files are read all the same; `isOtherTree` says if one of them had changed.
         case checkedMetadata
         /// So too, for a tree that may come from any directory: more files are read, and all with weak metadata.
-        case doubtedMetadata
+        case untrustedMetadata
         /// Never.
         case none
     }
@@ -36,7 +36,7 @@ package struct DirectoryReceiver: Sendable {
         /// Entries in the sender's list.
         package var listed = 0
         /// What was here came from another directory, which metadata did not tell: it must be received once more, whole.
-        package var isOtherTree = false
+        package var isDifferentDirectory = false
 
         package init() {}
     }
@@ -79,7 +79,7 @@ package struct DirectoryReceiver: Sendable {
         do {
             return try await receive(packets, send, progress)
         } catch let error as FileSyncError {
-            if !error.isFromOtherSide { try? await send(.failure(error.description)) }
+            if !error.isRemote { try? await send(.failure(error.description)) }
             throw error
         }
     }
@@ -87,13 +87,13 @@ package struct DirectoryReceiver: Sendable {
     private func receive<Packets: AsyncSequence>(
         _ packets: Packets, _ send: (Packet) async throws -> Void, _ progress: (Int64) -> Void
     ) async throws -> Outcome where Packets.Element == Packet {
-        let isChecking = comparison == .checkedMetadata || comparison == .doubtedMetadata
+        let isChecking = comparison == .checkedMetadata || comparison == .untrustedMetadata
         let tree = ReceivedTree(
             root: try DirectoryHandle.openRoot(root), comparesMetadata: comparison != .none && !isMerging,
-            check: isChecking ? SpotCheck(isKeyless: comparison == .doubtedMetadata) : nil, isMerging: isMerging,
+            check: isChecking ? ContentSampler(isKeyless: comparison == .untrustedMetadata) : nil, isMerging: isMerging,
             isPrivate: isPrivate, ownership: ownership)
         defer { tree.removeUnfinished() }
-        var list = try wanted.map { try PartialList(wanting: $0) }
+        var list = try wanted.map { try MetadataOnlyFilter(wanting: $0) }
         var iterator = packets.makeAsyncIterator()
         var isFinished = false
         var reported: Int64 = 0
@@ -111,7 +111,7 @@ package struct DirectoryReceiver: Sendable {
                 }
             case .packetErr: throw FileSyncError.remote(packet.failureText)
             case .packetFin where isFinished: return tree.outcome
-            default: throw FileSyncError.violation("a sender sent packet type \(packet.type.rawValue) too early")
+            default: throw FileSyncError.protocolViolation("a sender sent packet type \(packet.type.rawValue) too early")
             }
             while let id = try tree.nextRequest() { try await send(.request(id)) }
             if tree.isComplete, !isFinished {
@@ -150,27 +150,27 @@ struct RequestWindow {
     ///
     /// A request has at most 13 bytes, so all fit into HTTP/2's first window of 64 KiB. With a round trip of 100 ms they
     /// allow 20,000 files a second.
-    static let askedMax = 4_096
+    static let requestedMax = 4_096
 
     private var wanted: ArraySlice<UInt32> = []
-    private var asked: Set<UInt32> = []
+    private var requested: Set<UInt32> = []
     /// A full window opens again when it is half empty, so that requests travel together.
     private var isFull = false
 
-    mutating func want(_ id: UInt32) { wanted.append(id) }
+    mutating func enqueue(_ id: UInt32) { wanted.append(id) }
 
     /// The number of the next file to ask for, if there is room for one.
     mutating func next() -> UInt32? {
         guard !isFull, let id = wanted.popFirst() else { return nil }
-        asked.insert(id)
-        isFull = asked.count >= Self.askedMax
+        requested.insert(id)
+        isFull = requested.count >= Self.requestedMax
         return id
     }
 
-    func isAsked(_ id: UInt32) -> Bool { asked.contains(id) }
+    func isRequested(_ id: UInt32) -> Bool { requested.contains(id) }
 
-    mutating func noteEnd(of id: UInt32) {
-        asked.remove(id)
-        if asked.count <= Self.askedMax / 2 { isFull = false }
+    mutating func recordEnd(of id: UInt32) {
+        requested.remove(id)
+        if requested.count <= Self.requestedMax / 2 { isFull = false }
     }
 }

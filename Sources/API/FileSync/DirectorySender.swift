@@ -48,38 +48,38 @@ package struct DirectorySender: Sendable {
         packets: Packets, send: @escaping @Sendable (Packet) async throws -> Void,
         progress: @escaping @Sendable (Int64) -> Void = { _ in }
     ) async throws where Packets.Element == Packet {
-        let inbox = RequestInbox()
+        let requests = RequestQueue()
         try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask { await Self.read(packets, into: inbox) }
+            group.addTask { await Self.read(packets, into: requests) }
             defer { group.cancelAll() }
             do {
-                try await sendAll(inbox, send: send, progress: progress)
+                try await sendAll(requests, send: send, progress: progress)
             } catch let error as FileSyncError {
-                if !error.isFromOtherSide { try? await send(.failure(error.description)) }
+                if !error.isRemote { try? await send(.failure(error.description)) }
                 throw error
             }
         }
     }
 
-    private static func read<Packets: AsyncSequence>(_ packets: Packets, into inbox: RequestInbox) async
+    private static func read<Packets: AsyncSequence>(_ packets: Packets, into requests: RequestQueue) async
     where Packets.Element == Packet {
         do {
             for try await packet in packets {
                 switch packet.type {
-                case .packetReq: try inbox.request(packet.id)
-                case .packetFin: return inbox.finish()
+                case .packetReq: try requests.request(packet.id)
+                case .packetFin: return requests.finish()
                 case .packetErr: throw FileSyncError.remote(packet.failureText)
-                default: throw FileSyncError.violation("a receiver sent packet type \(packet.type.rawValue)")
+                default: throw FileSyncError.protocolViolation("a receiver sent packet type \(packet.type.rawValue)")
                 }
             }
             throw FileSyncError.endedEarly
         } catch {
-            inbox.fail(error)
+            requests.fail(error)
         }
     }
 
     private func sendAll(
-        _ inbox: RequestInbox, send: (Packet) async throws -> Void, progress: (Int64) -> Void
+        _ requests: RequestQueue, send: (Packet) async throws -> Void, progress: (Int64) -> Void
     ) async throws {
         let handle = try DirectoryHandle.openRoot(root)
         let filter = try PathFilter(includes: includes, excludes: excludes, follow: followPaths, root: handle)
@@ -89,13 +89,13 @@ package struct DirectorySender: Sendable {
         var sent: Int64 = 0
         while true {
             try Task.checkCancellation()
-            if !list.isComplete { try await list.send(upTo: Self.entriesPerRound, inbox, send) }
-            while files.count < Self.concurrentFilesMax, !isFinished, let item = try inbox.poll() {
+            if !list.isComplete { try await list.send(upTo: Self.entriesPerRound, requests, send) }
+            while files.count < Self.concurrentFilesMax, !isFinished, let item = try requests.poll() {
                 take(item, handle, &files, &isFinished)
             }
             if files.isEmpty, list.isComplete {
                 if isFinished { return try await send(.finish) }
-                take(try await inbox.next(), handle, &files, &isFinished)
+                take(try await requests.next(), handle, &files, &isFinished)
             }
             for index in files.indices.reversed() {
                 let chunk = try files[index].file?.read(upTo: Self.chunkBytes) ?? []
@@ -107,7 +107,7 @@ package struct DirectorySender: Sendable {
         }
     }
 
-    private func take(_ item: RequestInbox.Item, _ root: DirectoryHandle, _ files: inout [Content], _ end: inout Bool) {
+    private func take(_ item: RequestQueue.Item, _ root: DirectoryHandle, _ files: inout [Content], _ end: inout Bool) {
         switch item {
         case .finished: end = true
         case .request(let request):
@@ -132,7 +132,7 @@ package struct DirectorySender: Sendable {
         var isComplete = false
 
         mutating func send(
-            upTo count: Int, _ inbox: RequestInbox, _ send: (Packet) async throws -> Void
+            upTo count: Int, _ requests: RequestQueue, _ send: (Packet) async throws -> Void
         ) async throws {
             for _ in 0..<count {
                 guard var entry = try walk.next() else {
@@ -143,7 +143,7 @@ package struct DirectorySender: Sendable {
                     let first = entry.path.prefix { $0 != "/" }
                     entry.modTime = times[String(first)] ?? times[""] ?? entry.modTime
                 }
-                if entry.mode & GoFileMode.typeBits == 0 { inbox.announce(nextID, path: entry.path) }
+                if entry.mode & GoFileMode.typeBits == 0 { requests.announce(nextID, path: entry.path) }
                 nextID += 1
                 try await send(.entry(entry))
             }
@@ -154,7 +154,7 @@ package struct DirectorySender: Sendable {
 /// Files that the receiver asked for and the sender has not begun yet, in order of asking.
 ///
 /// Holds at most one request for each announced file, so the other side can't make it grow beyond the list.
-final class RequestInbox: Sendable {
+final class RequestQueue: Sendable {
     struct Request: Sendable {
         let id: UInt32
         let path: String
@@ -189,7 +189,7 @@ final class RequestInbox: Sendable {
             return (true, state.waiter.take())
         }
         waiter?.resume()
-        guard isKnown else { throw .violation("invalid file id \(id)") }
+        guard isKnown else { throw .protocolViolation("invalid file id \(id)") }
     }
 
     func finish() {

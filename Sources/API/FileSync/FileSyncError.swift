@@ -8,7 +8,7 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
     /// A system call failed on a path relative to the root (or on the root itself).
     case system(call: String, path: String, code: Int32)
     /// The other side broke the protocol; nothing of what it sent is trusted any more.
-    case violation(String)
+    case protocolViolation(String)
     /// The other side gave up, in its own words.
     case remote(String)
     /// The other side ended before the exchange was complete.
@@ -20,7 +20,7 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
         switch self {
         case .system(let call, let path, let code):
             "\(call) \(path): \(SystemError(call, code: code).rootlessObstacle ?? String(cString: strerror(code)))"
-        case .violation(let what): "the sender or receiver of files broke the protocol: \(what)"
+        case .protocolViolation(let what): "the sender or receiver of files broke the protocol: \(what)"
         case .remote(let text): text
         case .endedEarly: "the other side ended the transfer of files before it was complete"
         case .nameNotUTF8(let path): "file name \(path) is not UTF-8; rename it or exclude it in .dockerignore"
@@ -63,10 +63,10 @@ extension Fsutil_Types_Packet {
 
 extension FileSyncError {
     /// Whether the other side knows already, or is gone.
-    var isFromOtherSide: Bool {
+    var isRemote: Bool {
         switch self {
         case .remote, .endedEarly: true
-        case .system, .violation, .nameNotUTF8: false
+        case .system, .protocolViolation, .nameNotUTF8: false
         }
     }
 }

@@ -50,13 +50,13 @@ final class ReceivedTree {
     private var linkTargets: Set<String> = []
     private var seenInodes: Set<InodeID> = []
     /// Nil when metadata is taken at its word.
-    private var check: SpotCheck?
-    private var probes: FileProbes?
+    private var check: ContentSampler?
+    private var verifier: SampleVerifier?
     /// The directory of the file that began to arrive last.
     private var receiving: DirectoryHandle
 
     init(
-        root: DirectoryHandle, comparesMetadata: Bool, check: SpotCheck?, isMerging: Bool, isPrivate: Bool,
+        root: DirectoryHandle, comparesMetadata: Bool, check: ContentSampler?, isMerging: Bool, isPrivate: Bool,
         ownership: DirectoryReceiver.Ownership
     ) {
         self.check = check
@@ -70,16 +70,16 @@ final class ReceivedTree {
     }
 
     /// Whether the list is complete and all that was asked for has arrived.
-    var isComplete: Bool { isListed && awaited.isEmpty && probes?.isComplete != false }
+    var isComplete: Bool { isListed && awaited.isEmpty && verifier?.isComplete != false }
 
     /// The number of a file that is to be asked for now: one that is wanted, or one that only looks unchanged.
-    func nextRequest() throws -> UInt32? { try window.next() ?? probes?.next() }
+    func nextRequest() throws -> UInt32? { try window.next() ?? verifier?.next() }
 
     /// The number of the next entry of the list, by which its content is asked for.
     func nextID() throws -> UInt32 {
-        guard !isListed else { throw FileSyncError.violation("an entry follows the end of the list") }
+        guard !isListed else { throw FileSyncError.protocolViolation("an entry follows the end of the list") }
         guard outcome.listed < Self.entriesMax else {
-            throw FileSyncError.violation("more than \(Self.entriesMax) entries")
+            throw FileSyncError.protocolViolation("more than \(Self.entriesMax) entries")
         }
         defer { outcome.listed += 1 }
         return UInt32(outcome.listed)
@@ -97,7 +97,7 @@ final class ReceivedTree {
         case S_IFREG where !entry.linkname.isEmpty: links.append(entry)
         case S_IFREG: try addFile(entry, id, name, in: directory)
         case S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO: try addSpecial(entry, name, in: directory)
-        default: throw FileSyncError.violation("\(entry.path) has mode \(entry.mode), which is no kind of file")
+        default: throw FileSyncError.protocolViolation("\(entry.path) has mode \(entry.mode), which is no kind of file")
         }
     }
 
@@ -105,12 +105,12 @@ final class ReceivedTree {
     private func enterParent(of entry: Fsutil_Types_Stat) throws -> (DirectoryHandle, String) {
         try SyncPath.validate(entry.path)
         guard lastPath.isEmpty || SyncPath.precedes(lastPath, entry.path) else {
-            throw FileSyncError.violation("\(entry.path) is listed after \(lastPath)")
+            throw FileSyncError.protocolViolation("\(entry.path) is listed after \(lastPath)")
         }
         let (parentPath, name) = SyncPath.split(entry.path)
         while let frame = frames.last, frame.path != parentPath, !frame.path.isEmpty { try leave(frame) }
         guard frames.last?.path == parentPath else {
-            throw FileSyncError.violation("\(entry.path) is listed without its directory")
+            throw FileSyncError.protocolViolation("\(entry.path) is listed without its directory")
         }
         if parent.path != parentPath { parent = try root.openDirectory(parentPath) }
         return (parent, name)
@@ -152,18 +152,18 @@ final class ReceivedTree {
     private func addFile(
         _ entry: Fsutil_Types_Stat, _ id: UInt32, _ name: String, in directory: DirectoryHandle
     ) throws {
-        guard entry.size >= 0 else { throw FileSyncError.violation("\(entry.path) has \(entry.size) bytes") }
+        guard entry.size >= 0 else { throw FileSyncError.protocolViolation("\(entry.path) has \(entry.size) bytes") }
         if isMerging { linkTargets.insert(entry.path) }
         let found = frames.last?.isNew == true && !isMerging ? nil : try directory.stat(name)
         // A second name of a file that is listed as two files must become a file of its own.
         if let found, isFirstName(of: found), isUnchanged(entry, found) {
-            check?.noteUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
+            check?.recordUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
             return
         }
-        check?.noteChanged()
+        check?.recordChanged()
         if let found, found.st_mode.isDirectory { try directory.removeTree(Array(name.utf8)) }
         awaited[id] = Awaited(entry: entry, isWrittenInPlace: found == nil && isPrivate)
-        window.want(id)
+        window.enqueue(id)
         outcome.entries += 1
     }
 
@@ -182,7 +182,7 @@ final class ReceivedTree {
         let temporaryName = Self.temporaryName()
         if isLink {
             guard (1...SyncPath.bytesMax).contains(entry.linkname.utf8.count), !entry.linkname.utf8.contains(0) else {
-                throw FileSyncError.violation("\(entry.path) links to a path of \(entry.linkname.utf8.count) bytes")
+                throw FileSyncError.protocolViolation("\(entry.path) links to a path of \(entry.linkname.utf8.count) bytes")
             }
             try directory.makeSymlink(temporaryName, to: entry.linkname)
         } else {
@@ -201,7 +201,7 @@ final class ReceivedTree {
 
     private static func device(of entry: Fsutil_Types_Stat) throws(FileSyncError) -> dev_t {
         guard let major = UInt32(exactly: entry.devmajor), let minor = UInt32(exactly: entry.devminor) else {
-            throw .violation("\(entry.path) is device \(entry.devmajor):\(entry.devminor)")
+            throw .protocolViolation("\(entry.path) is device \(entry.devmajor):\(entry.devminor)")
         }
         return DeviceNumber(major: major, minor: minor).encoded
     }
@@ -210,12 +210,12 @@ final class ReceivedTree {
 
     /// Takes a piece of a file's content; an empty piece ends the file.
     func receive(_ bytes: UnsafeRawBufferPointer, for id: UInt32) throws {
-        if try probes?.receive(bytes, for: id) == true {
-            outcome.isOtherTree = probes?.hasFailed == true
+        if try verifier?.receive(bytes, for: id) == true {
+            outcome.isDifferentDirectory = verifier?.hasFailed == true
             return
         }
-        guard let file = awaited[id], window.isAsked(id) else {
-            throw FileSyncError.violation("content of file \(id), not asked for")
+        guard let file = awaited[id], window.isRequested(id) else {
+            throw FileSyncError.protocolViolation("content of file \(id), not asked for")
         }
         let target = try arriving[id] ?? open(file, id)
         guard bytes.isEmpty else {
@@ -225,14 +225,14 @@ final class ReceivedTree {
         // The time comes last: a file that a killed process left half written never looks unchanged.
         try target.directory.setMetadata(target.name, of: file.entry, owner: owner(of: file.entry), open: target.file)
         if !file.isWrittenInPlace { try target.directory.rename(target.name, to: SyncPath.split(file.entry.path).name) }
-        window.noteEnd(of: id)
+        window.recordEnd(of: id)
         arriving[id] = nil
         awaited[id] = nil
     }
 
     private func open(_ file: Awaited, _ id: UInt32) throws -> Arriving {
         guard arriving.count < Self.filesAtOnceMax else {
-            throw FileSyncError.violation("content of more than \(Self.filesAtOnceMax) files at once")
+            throw FileSyncError.protocolViolation("content of more than \(Self.filesAtOnceMax) files at once")
         }
         let (path, lastName) = SyncPath.split(file.entry.path)
         if receiving.path != path { receiving = try root.openDirectory(path) }
@@ -245,11 +245,11 @@ final class ReceivedTree {
     // MARK: The end
 
     func endList() throws {
-        guard !isListed else { throw FileSyncError.violation("the list ends twice") }
+        guard !isListed else { throw FileSyncError.protocolViolation("the list ends twice") }
         if frames.isEmpty { frames.append(Frame(path: "", unlisted: try unlisted(in: root))) }
         while let frame = frames.last { try leave(frame) }
         isListed = true
-        probes = check.take().map { FileProbes($0.chosen, in: root) }
+        verifier = check.take().map { SampleVerifier($0.chosen, in: root) }
     }
 
     /// Makes hard links and gives directories their metadata, deepest first.
@@ -262,17 +262,17 @@ final class ReceivedTree {
     }
 
     /// Writes down what the sender listed, beside what was made of it.
-    func write(_ list: PartialList) throws {
+    func write(_ list: MetadataOnlyFilter) throws {
         let temporaryName = Self.temporaryName()
         let file = try root.createFile(temporaryName)
         do {
-            try list.notes.withUnsafeBytes { try file.write($0) }
+            try list.metadata.withUnsafeBytes { try file.write($0) }
             var entry = Fsutil_Types_Stat()
             entry.mode = 0o644
             // Equal lists make equal files.
             entry.modTime = list.newest
             try root.setMetadata(temporaryName, of: entry, owner: owner(of: entry))
-            try root.rename(temporaryName, to: PartialList.fileName)
+            try root.rename(temporaryName, to: MetadataOnlyFilter.fileName)
         } catch {
             try? root.unlink(temporaryName)
             throw error
@@ -288,7 +288,7 @@ final class ReceivedTree {
             && (!isMerging || linkTargets.contains(entry.linkname))
         guard isListedBefore, let targetDirectory = try? root.openDirectory(targetParent),
             let target = try targetDirectory.stat(targetName), target.st_mode & S_IFMT == S_IFREG
-        else { throw FileSyncError.violation("\(entry.path) links to \(entry.linkname), no file listed before it") }
+        else { throw FileSyncError.protocolViolation("\(entry.path) links to \(entry.linkname), no file listed before it") }
         let (parentPath, name) = SyncPath.split(entry.path)
         let directory = try root.openDirectory(parentPath)
         let found = try directory.stat(name)

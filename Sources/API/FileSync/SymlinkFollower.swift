@@ -25,7 +25,7 @@ struct SymlinkFollower {
             // A link into itself makes ever longer paths, others come back to where they were.
             guard path.utf8.count <= SyncPath.bytesMax, visited.insert(path).inserted else { continue }
             guard visited.count < Self.linksMax else {
-                throw FileSyncError.violation("more than \(Self.linksMax) links to follow")
+                throw FileSyncError.protocolViolation("more than \(Self.linksMax) links to follow")
             }
             guard !path.isEmpty else {
                 resolved.insert(".")

@@ -15,12 +15,12 @@ package enum SyncPath {
     /// Throws unless `path` is relative, clean and short enough.
     package static func validate(_ path: String) throws(FileSyncError) {
         guard !path.isEmpty, path.utf8.count <= bytesMax else {
-            throw .violation("a path has \(path.utf8.count) bytes, not 1 to \(bytesMax)")
+            throw .protocolViolation("a path has \(path.utf8.count) bytes, not 1 to \(bytesMax)")
         }
         for component in path.split(separator: "/", omittingEmptySubsequences: false) {
             guard !component.isEmpty, component != ".", component != "..", !component.utf8.contains(0),
                 component.utf8.count <= componentBytesMax
-            else { throw .violation("path \"\(path)\" is not a clean relative path") }
+            else { throw .protocolViolation("path \"\(path)\" is not a clean relative path") }
         }
     }
 

@@ -9,9 +9,9 @@ package import Telemetry
 /// Carries spans from a queue to a collector. No build waits for it.
 package actor SpanExporter {
     /// Waits before the further attempts at a request: a collector that restarts loses nothing.
-    private static let pauses: [Duration] = [.seconds(1), .seconds(4), .seconds(10)]
+    private static let backoffs: [Duration] = [.seconds(1), .seconds(4), .seconds(10)]
     /// A process that ends waits so long for the collector.
-    package static let flushLimit = Duration.seconds(1)
+    package static let flushTimeout = Duration.seconds(1)
 
     /// Takes the spans that are to be sent.
     package nonisolated let queue: SpanQueue
@@ -35,18 +35,18 @@ package actor SpanExporter {
     package func run() async {
         for await _ in queue.arrivals {
             guard (try? await Task.sleep(for: delay)) != nil else { return }
-            await sendAll(pauses: Self.pauses)
+            await sendAll(backoffs: Self.backoffs)
         }
     }
 
     /// Tries once to send all that waits, within `flushLimit`; `run` has to be over.
     package func flush() async {
-        _ = try? await withTimeLimit(Self.flushLimit) { await self.sendAll(pauses: []) }
+        _ = try? await withTimeLimit(Self.flushTimeout) { await self.sendAll(backoffs: []) }
     }
 
-    private func sendAll(pauses: [Duration]) async {
+    private func sendAll(backoffs: [Duration]) async {
         requests += queue.takeRequests()
-        var pauses = pauses[...]
+        var backoffs = backoffs[...]
         while let request = requests.first {
             do {
                 try await collector.send(request)
@@ -58,8 +58,8 @@ package actor SpanExporter {
                 warn(error)
                 if (error as? CollectorError)?.isFinal == true {
                     queue.noteDropped(requests.removeFirst())
-                } else if let pause = pauses.popFirst() {
-                    guard (try? await Task.sleep(for: pause)) != nil else { return }
+                } else if let backoff = backoffs.popFirst() {
+                    guard (try? await Task.sleep(for: backoff)) != nil else { return }
                 } else {
                     for request in requests { queue.noteDropped(request) }
                     requests = []
@@ -90,7 +90,7 @@ struct CollectorError: Error, CustomStringConvertible {
 extension TraceSettings.Collector {
     /// Sends one `ExportTraceServiceRequest`, on a connection of its own: between builds a node keeps nothing open.
     func send(_ request: [UInt8]) async throws {
-        try await withTimeLimit(timeLimit, orThrow: CollectorError(description: "no answer within \(timeLimit)")) {
+        try await withTimeLimit(timeout, orThrow: CollectorError(description: "no answer within \(timeout)")) {
             if isGRPC { try await call(request) } else { try await post(request) }
         }
     }
@@ -114,8 +114,8 @@ extension TraceSettings.Collector {
         let tls = isSecure ? try TLSContext.client(files) : nil
         let host = (url.host() ?? "").trimmingCharacters(in: ["[", "]"])
         let socket = try await Socket.connect(
-            host: host, port: UInt16(clamping: url.port ?? (isSecure ? 443 : 80)), within: timeLimit,
-            on: try SocketWatch())
+            host: host, port: UInt16(clamping: url.port ?? (isSecure ? 443 : 80)), within: timeout,
+            on: try SocketPoller())
         var metadata = Metadata()
         for (name, value) in headers { metadata.addString(value, forKey: name.lowercased()) }
         let method = MethodDescriptor(fullyQualifiedService: SpanQueue.grpcService, method: SpanQueue.grpcMethod)
@@ -124,8 +124,8 @@ extension TraceSettings.Collector {
                 try await $0.send(bytes, to: method, metadata: metadata)
             }
         } catch let error as RPCError {
-            let passing: [RPCError.Code] = [.unavailable, .resourceExhausted, .aborted, .deadlineExceeded, .cancelled]
-            throw CollectorError(description: "\(error.code): \(error.message)", isFinal: !passing.contains(error.code))
+            let retryable: [RPCError.Code] = [.unavailable, .resourceExhausted, .aborted, .deadlineExceeded, .cancelled]
+            throw CollectorError(description: "\(error.code): \(error.message)", isFinal: !retryable.contains(error.code))
         }
     }
 }

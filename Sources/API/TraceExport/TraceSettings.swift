@@ -13,7 +13,7 @@ package struct TraceSettings: Sendable {
         var isGRPC: Bool
         var headers: [String: String] = [:]
         /// For one request.
-        var timeLimit = Duration.seconds(10)
+        var timeout = Duration.seconds(10)
         /// Paths of PEM files.
         var authority: String?
         var certificate: String?
@@ -85,7 +85,7 @@ package struct TraceSettings: Sendable {
         else { return refuse(name("ENDPOINT"), "must be a URL such as http://collector:4317") }
         if !isGRPC, environment["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"] == nil { url.append(path: "v1/traces") }
         var collector = Collector(url: url, isGRPC: isGRPC, headers: Self.pairs(value("HEADERS")))
-        collector.timeLimit = milliseconds(name("TIMEOUT")) ?? collector.timeLimit
+        collector.timeout = milliseconds(name("TIMEOUT")) ?? collector.timeout
         (collector.authority, collector.certificate) = (value("CERTIFICATE"), value("CLIENT_CERTIFICATE"))
         collector.key = value("CLIENT_KEY")
         if value("COMPRESSION") ?? "none" != "none" {

@@ -9,7 +9,7 @@ package struct DiskLimits: Sendable, Hashable {
     /// One policy as it is configured.
     package struct Policy: Sendable, Hashable {
         package var filters: [String] = []
-        package var takesAll = false
+        package var includesAll = false
         /// Nanoseconds; 0 is no such time.
         package var keepDuration: Int64 = 0
         package var reserved: DiskSpace?
@@ -21,7 +21,7 @@ package struct DiskLimits: Sendable, Hashable {
         /// The policy on a disk of `total` bytes.
         func policy(on total: Int64) -> GCPolicy {
             GCPolicy(
-                filters: filters, takesAll: takesAll, keepDuration: keepDuration,
+                filters: filters, includesAll: includesAll, keepDuration: keepDuration,
                 reservedBytes: reserved?.bytes(of: total) ?? 0, bytesMax: maximum?.bytes(of: total) ?? 0,
                 freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
         }
@@ -63,7 +63,7 @@ package struct DiskLimits: Sendable, Hashable {
         if let policies {
             // The operator's own policies replace the usual ones, but not the wish for free space.
             let free = GCPolicy(
-                takesAll: true, reservedBytes: reservedBytes(of: total),
+                includesAll: true, reservedBytes: reservedBytes(of: total),
                 freeBytesMin: minimumFree?.bytes(of: total) ?? 0)
             return policies.map { $0.policy(on: total) } + (free.freeBytesMin > 0 ? [free] : [])
         }
@@ -81,7 +81,7 @@ package struct DiskLimits: Sendable, Hashable {
             keepDuration: Self.sourcesKept, bytesMax: Self.sourcesBytes)
         var (old, all) = (last, last)
         old.keepDuration = Self.everythingKept
-        all.takesAll = true
+        all.includesAll = true
         return [sources, old, last, all]
     }
 
@@ -160,7 +160,7 @@ package struct DiskCeiling: Sendable, Hashable {
     package func policy(for room: Int64) -> GCPolicy {
         // At least 1: 0 would be no limit.
         GCPolicy(
-            takesAll: true, reservedBytes: reservedBytes,
+            includesAll: true, reservedBytes: reservedBytes,
             bytesMax: bytesMax.map { max(1, $0 - $0 / Self.slackPart - room) } ?? 0,
             freeBytesMin: freeBytesMin + freeBytesMin / Self.freeSlackPart + room)
     }

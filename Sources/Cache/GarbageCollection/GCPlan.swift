@@ -51,12 +51,12 @@ package struct GCPlan: Sendable {
     /// - Throws: when one of its filters cannot be read.
     package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
         let filter = try UsageFilter(policy.filters)
-        guard !policy.isContent(total: total, free: free) else { return }
+        guard !policy.isSatisfied(total: total, free: free) else { return }
         let kept = family.withAncestors(
             of: records.indices.filter { !isGone[$0] && !isWanted($0, policy, filter) })
         let candidates = records.indices.filter { !isGone[$0] && !kept.contains($0) }
         for index in candidates.sorted(by: goesBefore) {
-            guard !policy.isContent(total: total, free: free) else { return }
+            guard !policy.isSatisfied(total: total, free: free) else { return }
             isGone[index] = true
             removals.append(records[index])
             total -= records[index].size
@@ -101,7 +101,7 @@ package struct GCPlan: Sendable {
         let record = records[index]
         guard !record.isInUse, filter.matches(record) else { return false }
         let isSpared = record.kind == "internal" || record.kind == "frontend" || record.isShared
-        guard policy.takesAll || !isSpared else { return false }
+        guard policy.includesAll || !isSpared else { return false }
         return policy.keepDuration == 0 || family.lastUsed[index] <= now - policy.keepDuration
     }
 

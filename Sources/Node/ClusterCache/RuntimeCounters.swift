@@ -36,13 +36,13 @@ package final class RuntimeCounters: Sendable {
 package final class TransferTally: Sendable {
     @TaskLocal package static var current: TransferTally?
 
-    private let bytes = Mutex(MovedBytes())
+    private let bytes = Mutex(TransferredBytes())
 
     package init() {}
 
-    package var value: MovedBytes { bytes.withLock { $0 } }
+    package var value: TransferredBytes { bytes.withLock { $0 } }
 
-    func add(_ kind: any WritableKeyPath<MovedBytes, Int64> & Sendable, _ amount: Int64) {
+    func add(_ kind: any WritableKeyPath<TransferredBytes, Int64> & Sendable, _ amount: Int64) {
         bytes.withLock { $0[keyPath: kind] &+= amount }
     }
 
@@ -53,10 +53,10 @@ package final class TransferTally: Sendable {
         }
     }
 
-    package func add(_ moved: MovedBytes) { bytes.withLock { $0 = $0 + moved } }
+    package func add(_ moved: TransferredBytes) { bytes.withLock { $0 = $0 + moved } }
 
     /// Runs `body` and says what it moved.
-    package static func counting<T>(_ body: () async throws -> T) async rethrows -> (T, MovedBytes) {
+    package static func counting<T>(_ body: () async throws -> T) async rethrows -> (T, TransferredBytes) {
         let tally = TransferTally()
         let value = try await $current.withValue(tally) { try await body() }
         return (value, tally.value)

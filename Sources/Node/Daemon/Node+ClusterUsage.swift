@@ -10,7 +10,7 @@ extension Node {
 
     package func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageNews) async throws -> Void
+        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
         let members = try Self.asked(nodes, of: await peers.cluster.allMembers)
         let service = UsageService(dialer: peers.cluster, disk: executing.disk)

@@ -150,7 +150,7 @@ package final class Node: Sendable {
                 prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode).rawValue,
             ]) { $1 }, platforms: settings.worker.platforms, version: settings.process.version)
         if let disk = FileSystem.space(at: settings.root) {
-            worker.collectionPolicies = settings.disk.policies(on: disk.total)
+            worker.gcPolicies = settings.disk.policies(on: disk.total)
         }
         return worker
     }

@@ -10,7 +10,7 @@ internal import Synchronization
 ///
 /// The node has one stream to each peer however many look, and none while nobody does. It passes lines on without reading
 /// their objects.
-final class ClusterItems: LiveCluster {
+final class ClusterItems: DashboardStream {
     /// Pages and terminals at one node.
     static let watchersMax = 32
     /// Bytes of the lines of all nodes.

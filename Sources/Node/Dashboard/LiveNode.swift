@@ -28,7 +28,7 @@ package final class LiveNode: BuildAudience {
     }
 
     /// The stream for pages and terminals.
-    package var cluster: any LiveCluster { all }
+    package var cluster: any DashboardStream { all }
 
     /// Names the node, once; it is not kept alive by that.
     package func show(_ node: any LiveSource) { own.source.fulfil { [weak node] in node } }

@@ -79,7 +79,7 @@ package final class ClusterHistory: BuildHistory {
         }
     }
 
-    package func finishWithCopy(_ entry: HistoryEntry) async throws {
+    package func finishReplicated(_ entry: HistoryEntry) async throws {
         guard try store.store(entry) else { return }
         let tried = Promise<Void>()
         jobs.start { [self] in

@@ -139,7 +139,7 @@ extension NodeConfiguration {
         result.process.checkCertificates = { [tls = api.tls, registries] in
             (tls?.diagnose() ?? []) + registries.sorted { $0.key < $1.key }.flatMap { $1.diagnose(host: $0) }
         }
-        result.process.treeSender = ClientTreeSender()
+        result.process.treeSender = FSUtilTreeSender()
         result.process.version = PeerBuildCommand.version
         result.process.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))
         result.process.randomSeed = RandomBytes.seed()

@@ -1,7 +1,7 @@
 internal import Interfaces
 
 /// Why a repository could not be read.
-package enum GitError: Error, Sendable, CustomStringConvertible, ClientFault {
+package enum GitError: Error, Sendable, CustomStringConvertible, ClientCausedError {
     /// The source names no repository that may be read: what it says, and why not.
     case address(String, String)
     /// An attribute of the source makes no sense: its name, value and what to write.

@@ -28,13 +28,13 @@ package final class GitSource: Sendable {
     /// Where the blob of a bundle lies.
     private let blobPath: @Sendable (Digest) -> String
     /// What refs mean: the same for the rest of a session.
-    private let sessionCache = Mutex(SessionMemory<RefQuery, GitRevision>())
+    private let sessionCache = Mutex(SessionCache<RefQuery, GitRevision>())
     /// What was found for the keys of sources.
     private let revisionsByKey = Mutex<[String: GitRevision]>([:])
     private static let revisionsByKeyMax = 10_000
     private let submodules = SubmoduleCache()
     /// Who may have the submodules of what a session reads.
-    private let submoduleScope = Mutex(SessionMemory<CommitLocation, String>())
+    private let submoduleScope = Mutex(SessionCache<CommitLocation, String>())
 
     /// Makes a source that keeps repositories in `directory`, which is made when needed.
     package init(

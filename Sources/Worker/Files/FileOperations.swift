@@ -26,8 +26,8 @@ package final class FileOperations: Sendable {
                     if let limit = quota.exceededLimit {
                         throw OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)
                     }
-                    if let leaveBehind = context.leaveBehind {
-                        leaveBehind(run.leftBehind(), run.position)
+                    if let onFailure = context.onFailure {
+                        onFailure(run.leftBehind(), run.position)
                     }
                     throw error
                 }

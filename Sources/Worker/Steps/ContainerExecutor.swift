@@ -257,7 +257,7 @@ package final class ContainerExecutor: Sendable {
         case .exited(let code):
             guard meta.accepts(exitCode: code) else {
                 if let excuse = networks.excuse(connection) { request.context.log(2, Array(excuse.utf8)) }
-                request.context.leaveBehind?(mounts.leftBehind(by: request.op.mounts), nil)
+                request.context.onFailure?(mounts.leftBehind(by: request.op.mounts), nil)
                 throw failure(meta.args, code)
             }
         }

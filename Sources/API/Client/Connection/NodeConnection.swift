@@ -73,7 +73,7 @@ package struct NodeConnection: Sendable {
     }
 
     private static func connect(anyOf addresses: [NodeAddress]) async throws -> (NodeAddress, Socket) {
-        let watch = try SocketWatch()
+        let watch = try SocketPoller()
         let limit = Duration.seconds(connectSecondsMax)
         var failures: [UnreachableError.Failure] = []
         for address in addresses {

@@ -31,7 +31,7 @@ struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     ) async throws -> StreamingServerResponse<Moby_Sshforward_V1_BytesMessage> {
         let path = try socket(request.metadata.values("buildkit.ssh.id").first ?? "")
         return StreamingServerResponse { writer in
-            let agent = try await Socket.connect(path: path, within: Self.connectPatience, on: try SocketWatch())
+            let agent = try await Socket.connect(path: path, within: Self.connectPatience, on: try SocketPoller())
             defer { agent.close() }
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {

@@ -103,13 +103,13 @@ final class ActiveBuild: Sendable {
     }
 
     /// Gives a reference to the client, which names it by its id from then on.
-    func lend(_ reference: BuildReference) {
+    func expose(_ reference: BuildReference) {
         guard !reference.isScratch else { return }
         state.withLock { $0.references[reference.id] = reference }
     }
 
     /// The reference that was lent under an id; scratch for the empty id.
-    func borrowed(_ id: String) throws(RPCError) -> BuildReference {
+    func exposedReference(_ id: String) throws(RPCError) -> BuildReference {
         guard !id.isEmpty else { return .scratch }
         guard let reference = state.withLock({ $0.references[id] }) else {
             throw RPCError(code: .unknown, message: "no such ref: \(id)")
@@ -157,7 +157,7 @@ final class ActiveBuild: Sendable {
     }
 
     /// The client's `Return`, which `Control.Solve` waits for; only the first counts.
-    func giveBack(_ result: Result<BuildResult, any Error>) throws(RPCError) {
+    func returnResult(_ result: Result<BuildResult, any Error>) throws(RPCError) {
         let isFirst =
             switch result {
             case .success(let result): returned.fulfil(result)
@@ -176,7 +176,7 @@ final class ActiveBuild: Sendable {
     }
 
     /// What the client gave back.
-    var givenBack: BuildResult {
+    var returnedResult: BuildResult {
         get async throws { try await returned.value }
     }
 }

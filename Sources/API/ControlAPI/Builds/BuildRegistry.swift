@@ -15,7 +15,7 @@ final class BuildRegistry: Sendable {
     /// How long `Status` waits before it takes its build for an old one, which has a record.
     static let solveDelay = Duration.milliseconds(500)
     /// How long a finished build can still be asked for its status.
-    static let afterlife = Duration.seconds(10)
+    static let finishedBuildTTL = Duration.seconds(10)
     /// Cancelled builds that are remembered: their clients may be on the way here from a home that has died.
     private static let cancelledMax = 256
 
@@ -37,7 +37,7 @@ final class BuildRegistry: Sendable {
     }
 
     /// Remembers that somebody has cancelled a build of any home.
-    func noteCancelled(_ reference: String) {
+    func recordCancelled(_ reference: String) {
         cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
     }
 
@@ -75,7 +75,7 @@ extension BuildRegistry: RunningBuilds {
     }
 
     func cancel(_ reference: String) async {
-        noteCancelled(reference)
+        recordCancelled(reference)
         try? await build(reference, within: .zero).cancel()
     }
 }

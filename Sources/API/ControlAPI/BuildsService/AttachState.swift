@@ -10,7 +10,7 @@ package struct AttachState: Sendable {
     package static let unknownPatience = Duration.seconds(3)
 
     /// The history's latest word on the build; times of creation name its homes.
-    package enum Sight: Hashable, Sendable {
+    package enum BuildStatus: Hashable, Sendable {
         case nothing
         case running(created: Int64)
         case ended(created: Int64)
@@ -51,8 +51,8 @@ package struct AttachState: Sendable {
     package init(wasRunning: Bool) { self.wasRunning = wasRunning }
 
     /// The next step; `now` is the time since any fixed moment.
-    package mutating func next(_ sight: Sight, now: Duration) -> Step {
-        switch sight {
+    package mutating func next(_ status: BuildStatus, now: Duration) -> Step {
+        switch status {
         case .running(let created) where isCurrent(created) && created != shown:
             (latest, wasRunning, waitingSince) = (created, true, nil)
             return .follow(created: created)

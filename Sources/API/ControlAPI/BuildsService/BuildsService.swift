@@ -10,32 +10,32 @@ internal import Synchronization
 /// `peerbuild.v1.Builds`: what `peerbuild attach`, `cancel` and `top` ask, about the builds of all nodes.
 struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     /// Between two looks at a build that has no home, or is being cancelled.
-    private static let lookPeriod = Duration.milliseconds(250)
+    private static let pollInterval = Duration.milliseconds(250)
     /// How long a cancelled build may take to end.
     private static let endingPatience = Duration.seconds(30)
     /// Running builds that an error names.
     private static let namedMax = 10
     /// Logs that break off before the user hears of it; a home that dies or a build that has just ended causes one.
-    private static let refusalsUntold = 5
-    private static let refusal = "the build's home gives no log, and may be of an older version; waiting for its end"
+    private static let silentLogFailuresMax = 5
+    private static let logUnavailableNotice = "the build's home gives no log, and may be of an older version; waiting for its end"
 
     let history: any BuildHistory
-    let own: BuildRegistry
+    let local: BuildRegistry
     /// Nil where there are only the builds of this server.
     let cluster: (any ClusterBuilds)?
-    let live: (any LiveCluster)?
-    let door: AdmissionGate
+    let live: (any DashboardStream)?
+    let gate: AdmissionGate
     let shutdown: ServerShutdown
 
-    private var running: any RunningBuilds { cluster ?? own }
+    private var running: any RunningBuilds { cluster ?? local }
 
     func handOver(
         request: Peerbuild_V1_HandOverRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_HandOverResponse {
         var response = Peerbuild_V1_HandOverResponse()
         if request.leaves {
-            try await own.build(request.ref, within: .zero).handOver()
-        } else if door.sendsBuildsOn {
+            try await local.build(request.ref, within: .zero).handOver()
+        } else if gate.migratesBuilds {
             response.wanted = true
             for (id, address) in await cluster?.otherCoordinators() ?? [] {
                 response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
@@ -65,26 +65,26 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext
     ) async throws {
         try await cancelledByClient(context, shutdown) {
-            var course = AttachState(wasRunning: request.wasRunning)
-            var refusals = 0
+            var state = AttachState(wasRunning: request.wasRunning)
+            var logFailures = 0
             let start = ContinuousClock.now
             while true {
-                let (sight, record) = try await look(at: request.ref)
-                switch course.next(sight, now: .now - start) {
+                let (status, record) = try await observe(at: request.ref)
+                switch state.next(status, now: .now - start) {
                 case .follow(let created):
                     if await follow(request.ref, created: created, response) {
-                        course.followed()
+                        state.followed()
                         continue
                     }
-                    refusals += 1
-                    if refusals == Self.refusalsUntold { try await response.write(.with { $0.notice = Self.refusal }) }
+                    logFailures += 1
+                    if logFailures == Self.silentLogFailuresMax { try await response.write(.with { $0.notice = Self.logUnavailableNotice }) }
                 case .wait: break
                 case .announceLoss: try await response.write(.with { $0.notice = Self.loss(of: request.ref) })
                 case .end(let showsLog): return try await end(record, showsLog: showsLog, response)
                 case .unknown: throw await unknown(request.ref)
                 case .lost: throw Self.lost(request.ref)
                 }
-                try await Task.sleep(for: Self.lookPeriod)
+                try await Task.sleep(for: Self.pollInterval)
             }
         }
     }
@@ -93,16 +93,16 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_CancelRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_CancelResponse {
         try await cancelledByClient(context, shutdown) {
-            var course = AttachState(wasRunning: false)
+            var state = AttachState(wasRunning: false)
             let start = ContinuousClock.now
             while true {
-                let (sight, record) = try await look(at: request.ref)
-                if sight.isOrphaned, await cluster?.stopOrphans(of: request.ref) == true {
+                let (status, record) = try await observe(at: request.ref)
+                if status.isOrphaned, await cluster?.stopOrphans(of: request.ref) == true {
                     // The nodes turn its client away if that comes back.
                     await running.cancel(request.ref)
                     return .init()
                 }
-                switch course.next(sight, now: .now - start) {
+                switch state.next(status, now: .now - start) {
                 case .follow:
                     guard .now - start < AttachState.movingPatience + Self.endingPatience else {
                         throw RPCError(code: .deadlineExceeded, message: "build \(request.ref) still runs; try again")
@@ -117,13 +117,13 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 case .unknown: throw await unknown(request.ref)
                 case .lost: throw Self.lost(request.ref)
                 }
-                try await Task.sleep(for: Self.lookPeriod)
+                try await Task.sleep(for: Self.pollInterval)
             }
         }
     }
 
     /// What the live nodes know of a build; the record is empty when that is nothing.
-    private func look(at reference: String) async throws -> (AttachState.Sight, Moby_Buildkit_V1_BuildHistoryRecord) {
+    private func observe(at reference: String) async throws -> (AttachState.BuildStatus, Moby_Buildkit_V1_BuildHistoryRecord) {
         guard HistoryEntry.isReference(reference), !reference.isEmpty else {
             throw RPCError(
                 code: .invalidArgument,
@@ -166,15 +166,15 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             try await response.write(.with { $0.notice = "the log of build \(record.ref) cannot be read: \(error)" })
         }
         var end = Peerbuild_V1_AttachEvent.End()
-        if record.hasError { end.error = await wholeError(of: record) ?? record.error }
+        if record.hasError { end.error = await detailedError(of: record) ?? record.error }
         for (_, image) in record.result.results.sorted(by: { $0.key < $1.key }) { end.images.append(image.digest) }
         try await response.write(.with { $0.end = end })
     }
 
     /// The build's error with its places in the sources; nil when no node has that, or it is too long.
-    private func wholeError(of record: Moby_Buildkit_V1_BuildHistoryRecord) async -> Google_Rpc_Status? {
+    private func detailedError(of record: Moby_Buildkit_V1_BuildHistoryRecord) async -> Google_Rpc_Status? {
         guard let blob = Digest(record.externalError.digest),
-            (1...Int64(BuildFailure.trailerBytesMax)).contains(record.externalError.size),
+            (1...Int64(ErrorStatus.trailerBytesMax)).contains(record.externalError.size),
             let bytes = try? await history.read(blob, from: 0, count: Int(record.externalError.size))
         else { return nil }
         return try? Google_Rpc_Status(serializedBytes: bytes)
@@ -206,12 +206,12 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
 
 extension BuildsService {
     func why(request: Peerbuild_V1_WhyRequest, context: ServerContext) async throws -> Peerbuild_V1_WhyResponse {
-        let answer: WhyQuestion.Answer
+        let answer: CacheMissQuery.Answer
         do {
-            answer = try await WhyQuestion(history: history).answer(
+            answer = try await CacheMissQuery(history: history).answer(
                 step: request.step, build: request.ref.isEmpty ? nil : request.ref,
                 against: request.against.isEmpty ? nil : request.against)
-        } catch let failure as WhyQuestion.Failure {
+        } catch let failure as CacheMissQuery.Failure {
             throw RPCError(code: .notFound, message: failure.description)
         }
         var response = Peerbuild_V1_WhyResponse()

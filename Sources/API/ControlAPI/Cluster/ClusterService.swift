@@ -81,9 +81,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         request: Peerbuild_V1_DrainFullyRequest, response: RPCWriter<Peerbuild_V1_DrainProgress>,
         context: ServerContext
     ) async throws {
-        let limit = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
+        let timeout = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
         try await Self.failing(with: .failedPrecondition) {
-            try await cluster.drain(node: request.node.isEmpty ? nil : request.node, within: limit) { news in
+            try await cluster.drain(node: request.node.isEmpty ? nil : request.node, within: timeout) { news in
                 try await response.write(
                     .with {
                         $0.text = news.text
@@ -212,7 +212,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     }
 
     /// By name; nodes that share one share a line.
-    private static func served(_ moved: MovedBytes, of report: BuildReport) -> [String: UInt64] {
+    private static func served(_ moved: TransferredBytes, of report: BuildReport) -> [String: UInt64] {
         Dictionary(moved.served.map { (report.servers[$0] ?? "\($0)", UInt64(clamping: $1)) }) { $0 &+ $1 }
     }
 
@@ -251,7 +251,7 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         try RPCError.validatingFilter { try UsageFilter(request.filter) }
-        try await tell(.list(filters: request.filter), at: request.nodes, response)
+        try await send(.list(filters: request.filter), at: request.nodes, response)
     }
 
     func prune(
@@ -259,10 +259,10 @@ extension ClusterService {
     ) async throws {
         let policy = UsageMessage.policy(request.prune)
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
-        try await tell(.prune(policy), at: request.nodes, response)
+        try await send(.prune(policy), at: request.nodes, response)
     }
 
-    private func tell(
+    private func send(
         _ request: UsageRequest, at nodes: [String], _ response: RPCWriter<Peerbuild_V1_NodeUsage>
     ) async throws {
         try await Self.failing(with: .notFound) {
@@ -270,7 +270,7 @@ extension ClusterService {
         }
     }
 
-    private static func message(_ news: UsageNews, of node: String) -> Peerbuild_V1_NodeUsage {
+    private static func message(_ news: UsageEvent, of node: String) -> Peerbuild_V1_NodeUsage {
         .with {
             $0.node = node
             switch news {

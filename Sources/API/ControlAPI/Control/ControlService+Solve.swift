@@ -13,7 +13,7 @@ extension ControlService {
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
         let client = ClientTraits(words: Array(request.metadata[stringValues: ClientTraits.header]))
-        return try await watch.around(request, context) { steps in
+        return try await telemetry.around(request, context) { steps in
             try await solve(request.message, of: client, context, &steps)
         }
     }
@@ -41,7 +41,7 @@ extension ControlService {
             let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
             steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
             finish(build, with: error)
-            throw BuildFailure.rpcError(for: error)
+            throw ErrorStatus.rpcError(for: error)
         }
     }
 
@@ -58,11 +58,11 @@ extension ControlService {
         wanted.attributes = request.frontendAttrs
         wanted.inputs = request.frontendInputs
         wanted.exporters = Self.exporters(request)
-        wanted.asksSessionForExporters = request.enableSessionExporter
+        wanted.usesSessionExporter = request.enableSessionExporter
         wanted.sourcePolicies = try SourcePolicyMessage.policies([request.sourcePolicy])
         wanted.policySession = request.sourcePolicySession
         wanted.cacheImports = request.cache.imports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
-        for cache in try CacheAttributes.imports(request.frontendAttrs) where !wanted.cacheImports.contains(cache) {
+        for cache in try FrontendCacheOptions.imports(request.frontendAttrs) where !wanted.cacheImports.contains(cache) {
             wanted.cacheImports.append(cache)
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
@@ -75,14 +75,14 @@ extension ControlService {
             wanted, frontend: request.frontend, handle, in: history, logger: logger)
         if let recording { build.record(recording) }
         do {
-            if client.hasMoved, builds.wasCancelled(request.ref) {
+            if client.hasFailedOver, builds.wasCancelled(request.ref) {
                 build.cancel()
                 throw CancellationError()
             }
             let result = try await body(of: request, build: build, handle: handle)
-            recording?.note(result)
+            recording?.observe(result)
             // The client may look at the result before it says where that goes.
-            for reference in result.allReferences { build.lend(reference) }
+            for reference in result.allReferences { build.expose(reference) }
             return try await handle.run(exporting: result)
         } catch {
             await handle.abandon(reason: "\(error)")
@@ -103,12 +103,12 @@ extension ControlService {
         if request.hasDefinition {
             return BuildResult(references: .single(try await handle.load(request.definition, policies: [])))
         }
-        return try await handle.untilStopped { try await build.givenBack }
+        return try await handle.untilStopped { try await build.returnedResult }
     }
 
     private func finish(_ build: ActiveBuild, with error: any Error) {
         build.end(error)
-        builds.remove(build, after: BuildRegistry.afterlife)
+        builds.remove(build, after: BuildRegistry.finishedBuildTTL)
     }
 
     /// Stops a build whose client is gone.
@@ -142,7 +142,7 @@ extension ControlService {
 ///
 /// BuildKit's own frontends read them there, from before requests had a field for them; some clients still use nothing
 /// else.
-enum CacheAttributes {
+enum FrontendCacheOptions {
     /// An entry of `cache-imports`, as Go writes it.
     private struct Entry: Decodable {
         var `Type`: String

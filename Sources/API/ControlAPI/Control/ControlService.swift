@@ -15,7 +15,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     let builds: BuildRegistry
     let sessions: SessionRegistry
     let shutdown: ServerShutdown
-    let watch: BuildWatch
+    let telemetry: BuildTelemetry
     let logger: Logger
 
     func listWorkers(
@@ -40,7 +40,7 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         request: ServerRequest<Moby_Buildkit_V1_DiskUsageRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_DiskUsageResponse> {
         let filters = try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
-        let report = try await BuildFailure.translated { try await cache.diskUsage() }
+        let report = try await ErrorStatus.translated { try await cache.diskUsage() }
         let oldest = UnixTime.now() - max(0, request.message.ageLimit)
         let records = report.records.filter { record in
             guard request.message.ageLimit == 0 || (record.lastUsed ?? record.created) <= oldest else { return false }
@@ -56,11 +56,11 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         // Before the stream begins: a filter that cannot be read is the client's fault.
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         return StreamingServerResponse { writer in
-            let report = try await BuildFailure.translated { try await cache.diskUsage() }
+            let report = try await ErrorStatus.translated { try await cache.diskUsage() }
             var plan = GCPlan(report, now: UnixTime.now())
             try plan.apply(policy)
             guard !plan.removals.isEmpty else { return [:] }
-            try await BuildFailure.translated { [removals = plan.removals] in
+            try await ErrorStatus.translated { [removals = plan.removals] in
                 try await cache.removeUsage(removals) { try await writer.write(UsageMessage.record($0)) }
             }
             return [:]
@@ -113,7 +113,7 @@ extension ControlService {
             id: id,
             sharedKey: headers[stringValues: "x-docker-expose-session-sharedkey"].first { _ in true } ?? "",
             methods: headers[stringValues: "x-docker-expose-session-grpc-method"],
-            tunnel: SessionTunnel(), health: SessionHealth(metadata: headers))
+            tunnel: SessionTransport(), health: SessionHealth(metadata: headers))
         do { try sessions.register(session) } catch {
             session.discard()
             throw error

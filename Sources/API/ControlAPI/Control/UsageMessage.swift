@@ -22,13 +22,13 @@ enum UsageMessage {
 
     static func policy(_ request: Moby_Buildkit_V1_PruneRequest) -> GCPolicy {
         GCPolicy(
-            filters: request.filter, takesAll: request.all, keepDuration: max(0, request.keepDuration),
+            filters: request.filter, includesAll: request.all, keepDuration: max(0, request.keepDuration),
             reservedBytes: request.reservedSpace, bytesMax: request.maxUsedSpace, freeBytesMin: request.minFreeSpace)
     }
 
     static func message(_ policy: GCPolicy) -> Moby_Buildkit_V1_Types_GCPolicy {
         .with {
-            $0.all = policy.takesAll
+            $0.all = policy.includesAll
             $0.keepDuration = policy.keepDuration
             $0.filters = policy.filters
             $0.reservedSpace = policy.reservedBytes

@@ -14,7 +14,7 @@ enum WorkerMessage {
             $0.platforms = worker.platforms.map(platform)
             $0.buildkitVersion = version(worker)
             $0.cdidevices = worker.devices.map(device)
-            $0.gcpolicy = worker.collectionPolicies.map(UsageMessage.message)
+            $0.gcpolicy = worker.gcPolicies.map(UsageMessage.message)
         }
     }
 

@@ -100,7 +100,7 @@ struct FrontendImage: Sendable {
         own.begin(handle)
         let tunnel = HTTP2Tunnel(.server, limits: APIServer.limits)
         let service = GatewayService(
-            backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, only: own)
+            backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, fixedBuild: own)
         let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
         let standardError = StandardErrorTail()
         let end = await withTaskGroup(of: Void.self) { group in
@@ -120,7 +120,7 @@ struct FrontendImage: Sendable {
             }
             group.addTask { try? await server.serve() }
             group.addTask {
-                guard (try? await own.givenBack) != nil else { return }
+                guard (try? await own.returnedResult) != nil else { return }
                 try? await Task.sleep(for: Self.partingPatience)
                 process.signal(Self.kill)
             }

@@ -43,7 +43,7 @@ extension GatewayService {
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_Frontend_ExecMessage> {
         let build = try await build(of: request.metadata, context)
         return StreamingServerResponse { [shutdown] writer in
-            try await BuildFailure.translated {
+            try await ErrorStatus.translated {
                 try await cancelledByClient(context, shutdown) {
                     try await ProcessStream(build: build, writer: writer).run(request.messages)
                 }
@@ -221,7 +221,7 @@ struct ProcessStream: Sendable {
         case .exited(let code):
             .with {
                 $0.code = UInt32(bitPattern: code)
-                $0.error = BuildFailure.status(of: BuildError("exit code: \(code)", exitCode: code))
+                $0.error = ErrorStatus.status(of: BuildError("exit code: \(code)", exitCode: code))
             }
         case .notStarted(let reason), .killed(let reason): failure(BuildError(reason))
         case .released: failure(CancellationError())
@@ -231,7 +231,7 @@ struct ProcessStream: Sendable {
     private static func failure(_ error: any Error) -> Moby_Buildkit_V1_Frontend_ExitMessage {
         .with {
             $0.code = unknownCode
-            $0.error = BuildFailure.status(of: error)
+            $0.error = ErrorStatus.status(of: error)
         }
     }
 }

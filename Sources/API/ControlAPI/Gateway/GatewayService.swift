@@ -15,7 +15,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     let builds: BuildRegistry
     let shutdown: ServerShutdown
     /// The build that all calls belong to, where no header names one: a frontend's process talks for its own.
-    var only: ActiveBuild?
+    var fixedBuild: ActiveBuild?
 
     func ping(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_PingRequest>, context: ServerContext
@@ -23,8 +23,8 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         _ = try await build(of: request.metadata, context)
         return ServerResponse(
             message: .with {
-                $0.frontendApicaps = Capabilities.frontend
-                $0.llbcaps = Capabilities.llb
+                $0.frontendApicaps = APICapabilities.frontend
+                $0.llbcaps = APICapabilities.llb
                 $0.workers = [WorkerMessage.record(backend.worker)]
             })
     }
@@ -54,7 +54,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
                 result = BuildResult(references: .single(try await handle.load(message.definition, policies: policies)))
             }
             for reference in result.allReferences {
-                build.lend(reference)
+                build.expose(reference)
                 if message.evaluate, !reference.isScratch { try await handle.evaluate(reference) }
             }
             return try ResultMessage.response(result, to: message)
@@ -67,9 +67,9 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReturnResponse> {
         let build = try await build(of: request.metadata, context)
         if request.message.hasError {
-            try build.giveBack(.failure(ReturnedError(status: request.message.error)))
+            try build.returnResult(.failure(ReturnedError(status: request.message.error)))
         } else {
-            try build.giveBack(.success(try ResultMessage.result(request.message.result, of: build)))
+            try build.returnResult(.success(try ResultMessage.result(request.message.result, of: build)))
         }
         return ServerResponse(message: .init())
     }
@@ -86,7 +86,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_EvaluateResponse> {
         let message = request.message
         return try await serve(request, context) { build, handle in
-            let reference = try build.borrowed(message.ref)
+            let reference = try build.exposedReference(message.ref)
             if !reference.isScratch { try await handle.evaluate(reference) }
             return .init()
         }
@@ -108,7 +108,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         _ body: @escaping @Sendable (ActiveBuild, any BuildHandle) async throws -> Response
     ) async throws -> ServerResponse<Response> {
         let build = try await build(of: request.metadata, context)
-        let message = try await BuildFailure.translated {
+        let message = try await ErrorStatus.translated {
             try await cancelledByClient(context, shutdown) {
                 try await BuildScope.$current.withValue(build.scope) { try await body(build, try await build.handle) }
             }
@@ -118,7 +118,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
 
     /// The build that a call names in its headers.
     func build(of metadata: Metadata, _ context: ServerContext) async throws -> ActiveBuild {
-        if let only { return only }
+        if let fixedBuild { return fixedBuild }
         let names = metadata[stringValues: "buildkit-controlapi-buildid"]
         guard let reference = names.first(where: { !$0.isEmpty }) else {
             throw RPCError(
@@ -140,7 +140,7 @@ extension GatewayService {
         return try await serve(request, context) { build, handle in
             let range = try message.hasRange ? Self.range(message.range) : nil
             let bytes = try await handle.readFile(
-                try build.borrowed(message.ref), path: message.filePath, range: range)
+                try build.exposedReference(message.ref), path: message.filePath, range: range)
             guard bytes.count < APIServer.messageBytesMax else {
                 throw BuildError(
                     "\(message.filePath) has \(bytes.count) bytes, more than a message takes; read it in ranges")
@@ -155,7 +155,7 @@ extension GatewayService {
         let message = request.message
         return try await serve(request, context) { build, handle in
             let entries = try await handle.readDirectory(
-                try build.borrowed(message.ref), path: message.dirPath,
+                try build.exposedReference(message.ref), path: message.dirPath,
                 pattern: message.includePattern.isEmpty ? nil : message.includePattern)
             return .with { $0.entries = entries.map(StatMessage.stat) }
         }
@@ -166,7 +166,7 @@ extension GatewayService {
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_StatFileResponse> {
         let message = request.message
         return try await serve(request, context) { build, handle in
-            let stat = try await handle.stat(try build.borrowed(message.ref), path: message.path)
+            let stat = try await handle.stat(try build.exposedReference(message.ref), path: message.path)
             return .with { $0.stat = StatMessage.stat(stat) }
         }
     }

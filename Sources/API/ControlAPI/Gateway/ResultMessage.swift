@@ -40,8 +40,8 @@ enum ResultMessage {
         case nil: break
         case .ref(let reference): result.references = try references(reference.id, of: build)
         case .refDeprecated(let id): result.references = try references(id, of: build)
-        case .refs(let map): result.references = .platforms(try borrowed(map.refs.mapValues(\.id), of: build))
-        case .refsDeprecated(let map): result.references = .platforms(try borrowed(map.refs, of: build))
+        case .refs(let map): result.references = .platforms(try exposedReference(map.refs.mapValues(\.id), of: build))
+        case .refsDeprecated(let map): result.references = .platforms(try exposedReference(map.refs, of: build))
         }
         for (platform, list) in message.attestations {
             result.attestations[platform] = try AttestationMessage.attestations(list, of: build)
@@ -88,14 +88,14 @@ enum ResultMessage {
     /// An empty id is nothing at all for a client's probe, and the empty file system where something is exported.
     private static func references(_ id: String, of build: ActiveBuild) throws(RPCError) -> BuildResult.References {
         if id.isEmpty, !build.hasExporters { return .none }
-        return .single(try build.borrowed(id))
+        return .single(try build.exposedReference(id))
     }
 
-    private static func borrowed(
+    private static func exposedReference(
         _ ids: [String: String], of build: ActiveBuild
     ) throws(RPCError) -> [String: BuildReference] {
         var references: [String: BuildReference] = [:]
-        for (platform, id) in ids { references[platform] = try build.borrowed(id) }
+        for (platform, id) in ids { references[platform] = try build.exposedReference(id) }
         return references
     }
 }
@@ -136,7 +136,7 @@ enum AttestationMessage {
         var subjects: [Attestation.Subject] = []
         for subject in message.inTotoSubjects { subjects.append(try self.subject(subject)) }
         return Attestation(
-            kind: kind, predicateType: message.inTotoPredicateType, contents: .tree(try build.borrowed(message.ref.id)),
+            kind: kind, predicateType: message.inTotoPredicateType, contents: .tree(try build.exposedReference(message.ref.id)),
             path: message.path, subjects: subjects, metadata: message.metadata.mapValues { Array($0) })
     }
 

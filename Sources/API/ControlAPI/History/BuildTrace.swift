@@ -19,7 +19,7 @@ struct BuildTrace {
     private var order: [Interval] = []
     private var vertices: [Interval: VertexProgress] = [:]
 
-    mutating func note(_ event: BuildEvent) {
+    mutating func observe(_ event: BuildEvent) {
         guard case .vertex(let vertex) = event, let started = vertex.started, vertex.completed != nil else { return }
         let interval = Interval(digest: vertex.digest, started: started)
         guard vertices[interval] != nil || order.count < Self.spansMax else { return }
@@ -32,7 +32,7 @@ struct BuildTrace {
         let trace = String(identity.prefix(32))
         let root = String(identity.suffix(16))
         var spans = [
-            Span(
+            TraceRecordSpan(
                 "moby.buildkit.v1.Control/Solve", trace, root, parent: Self.noParent, created, completed,
                 ["build.ref": reference], error: error, children: order.count)
         ]
@@ -40,7 +40,7 @@ struct BuildTrace {
             guard let vertex = vertices[interval], let completed = vertex.completed else { continue }
             let id = Digest.of("\(identity) \(interval.digest) \(interval.started)".utf8).hex.prefix(16)
             spans.append(
-                Span(
+                TraceRecordSpan(
                     vertex.name, trace, String(id), parent: root, interval.started, completed,
                     ["vertex": "\(vertex.digest)", "vertex.cached": "\(vertex.isCached)"],
                     error: vertex.error.isEmpty ? nil : vertex.error, children: 0))
@@ -53,7 +53,7 @@ struct BuildTrace {
 
 // swift-format-ignore: AlwaysUseLowerCamelCase
 /// OpenTelemetry's span with the names of its Go fields.
-private struct Span: Encodable {
+private struct TraceRecordSpan: Encodable {
     var Name: String
     var SpanContext: Context
     var Parent: Context

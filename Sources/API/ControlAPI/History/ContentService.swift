@@ -12,7 +12,7 @@ internal import SwiftProtobuf
 /// Nothing else of the node's blobs is shown: images of registries belong to those who may pull them.
 struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProtocol {
     /// Blobs in one message of a list.
-    private static let listedAtOnce = 100
+    private static let listBatchSize = 100
 
     let history: any BuildHistory
 
@@ -39,9 +39,9 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
                 infos.append(Self.info(blob, created: entry.completed))
             }
         }
-        for start in stride(from: 0, to: infos.count, by: Self.listedAtOnce) {
+        for start in stride(from: 0, to: infos.count, by: Self.listBatchSize) {
             try await response.write(
-                .with { $0.info = Array(infos[start..<min(infos.count, start + Self.listedAtOnce)]) })
+                .with { $0.info = Array(infos[start..<min(infos.count, start + Self.listBatchSize)]) })
         }
     }
 
@@ -58,7 +58,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         let end = request.size > 0 && request.size < size - offset ? offset + request.size : size
         while offset < end {
             let count = Int(min(Int64(history.readBytesMax), end - offset))
-            let bytes = try await BuildFailure.translated { [offset] in
+            let bytes = try await ErrorStatus.translated { [offset] in
                 try await history.read(digest, from: offset, count: count)
             }
             guard !bytes.isEmpty else { throw RPCError(code: .dataLoss, message: "content \(digest) ends early") }
@@ -114,7 +114,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
     }
 
     private func size(of digest: Digest) async throws(RPCError) -> Int64 {
-        guard let size = try await BuildFailure.translated({ try await history.size(of: digest) }) else {
+        guard let size = try await ErrorStatus.translated({ try await history.size(of: digest) }) else {
             throw RPCError(code: .notFound, message: "content \(digest): not found")
         }
         return size

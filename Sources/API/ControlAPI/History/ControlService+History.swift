@@ -6,9 +6,9 @@ internal import Interfaces
 /// The history of the cluster's builds.
 extension ControlService {
     /// Between two looks at what other nodes have, while a client listens.
-    private static let historyPeriod = Duration.seconds(5)
+    private static let historyPollInterval = Duration.seconds(5)
     /// Records that are read at once: what buildx lists.
-    private static let recordsAtOnce = 50
+    private static let recordBatchSize = 50
 
     func listenBuildHistory(
         request: ServerRequest<Moby_Buildkit_V1_BuildHistoryRequest>, context: ServerContext
@@ -23,16 +23,16 @@ extension ControlService {
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
                 // Before the first look, so that nothing gets lost between them.
-                let news = history.changes()
+                let changes = history.changes()
                 var listener = HistoryListener(isActiveOnly: request.activeOnly)
                 let limit = request.limit > 0 ? Int(request.limit) : Int.max
                 let first = listener.first(await builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
-                listener.missed(try await tell(first, filter, atMost: limit, to: writer))
+                listener.missed(try await send(first, filter, atMost: limit, to: writer))
                 guard !request.earlyExit else { return }
-                try await withTicks(every: Self.historyPeriod, and: news) { ticks in
+                try await withTicks(every: Self.historyPollInterval, and: changes) { ticks in
                     for await _ in ticks {
-                        let next = listener.next(await builds(reference, noOlderThan: Self.historyPeriod))
-                        listener.missed(try await tell(next, filter, atMost: .max, to: writer))
+                        let next = listener.next(await builds(reference, noOlderThan: Self.historyPollInterval))
+                        listener.missed(try await send(next, filter, atMost: .max, to: writer))
                     }
                 }
             }
@@ -49,13 +49,13 @@ extension ControlService {
     /// Writes the records of these builds, as far as the filter wants them; what only outlines tell of is read first.
     ///
     /// - Returns: the builds whose records no node gave.
-    private func tell(
+    private func send(
         _ builds: [HistoryEntry], _ filter: HistoryFilter, atMost limit: Int,
         to writer: RPCWriter<Moby_Buildkit_V1_BuildHistoryEvent>
     ) async throws -> [String] {
         var (rest, missed) = (limit, [String]())
-        for start in stride(from: 0, to: builds.count, by: Self.recordsAtOnce) where rest > 0 {
-            let some = builds[start..<min(builds.count, start + Self.recordsAtOnce)]
+        for start in stride(from: 0, to: builds.count, by: Self.recordBatchSize) where rest > 0 {
+            let some = builds[start..<min(builds.count, start + Self.recordBatchSize)]
             let missing = some.filter { !$0.isDeleted && $0.document.isEmpty }.map(\.reference)
             let read = missing.isEmpty ? [] : await history.entries(of: missing)
             let entries = Dictionary(read.map { ($0.reference, $0) }) { first, _ in first }
@@ -78,12 +78,12 @@ extension ControlService {
 
     /// Gives `body` a word for the news that have come, and one a period without any, until the server stops.
     private func withTicks(
-        every period: Duration, and news: AsyncStream<Void>, _ body: (AsyncStream<Void>) async throws -> Void
+        every period: Duration, and changes: AsyncStream<Void>, _ body: (AsyncStream<Void>) async throws -> Void
     ) async throws {
         let (ticks, tick) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
         try await withThrowingTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
-            group.addTask { for await _ in news { tick.yield() } }
+            group.addTask { for await _ in changes { tick.yield() } }
             group.addTask {
                 while true {
                     try await Task.sleep(for: period)
@@ -109,7 +109,7 @@ extension ControlService {
         if request.finalize, !request.delete { return ServerResponse(message: .init()) }
         let unknown = RPCError(code: .notFound, message: "no live node has a record of build \(request.ref)")
         guard HistoryEntry.isReference(request.ref) else { throw unknown }
-        let isKnown = try await BuildFailure.translated {
+        let isKnown = try await ErrorStatus.translated {
             try await request.delete
                 ? history.delete(request.ref) : history.pin(request.ref, request.pinned)
         }

@@ -4,7 +4,7 @@ internal import SwiftProtobuf
 
 /// What one client has heard of the cluster's builds, and so what is news to it.
 struct HistoryListener {
-    private struct Told: Hashable {
+    private struct SentState: Hashable {
         var created: Int64
         var isCompleted: Bool
         var generation: Int32
@@ -14,7 +14,7 @@ struct HistoryListener {
     static let missesMax = 12
 
     let isActiveOnly: Bool
-    private var told: [String: Told] = [:]
+    private var sent: [String: SentState] = [:]
     /// Times that a record was not to be had.
     private var misses: [String: Int] = [:]
 
@@ -23,7 +23,7 @@ struct HistoryListener {
     /// The builds that there are when the client begins to listen, running ones first, or all with the newest first.
     mutating func first(_ outlines: [HistoryEntry], newestFirst: Bool) -> [HistoryEntry] {
         let known = outlines.filter { !$0.isDeleted }
-        for outline in known { note(outline) }
+        for outline in known { observe(outline) }
         let wanted = known.filter(isWanted)
         guard !newestFirst else { return wanted.reversed() }
         return wanted.filter { $0.completed == nil } + wanted.filter { $0.completed != nil }
@@ -34,9 +34,9 @@ struct HistoryListener {
         outlines.filter { outline in
             if outline.isDeleted {
                 misses[outline.reference] = nil
-                return told.removeValue(forKey: outline.reference) != nil
+                return sent.removeValue(forKey: outline.reference) != nil
             }
-            return note(outline) && isWanted(outline)
+            return observe(outline) && isWanted(outline)
         }
     }
 
@@ -48,7 +48,7 @@ struct HistoryListener {
             misses[reference, default: 0] += 1
             guard misses[reference, default: 0] < Self.missesMax else { continue }
             // They stay known: the client may have heard of them before, and hears when they go.
-            told[reference]?.generation = -1
+            sent[reference]?.generation = -1
         }
     }
 
@@ -56,10 +56,10 @@ struct HistoryListener {
 
     /// Returns whether it is news.
     @discardableResult
-    private mutating func note(_ outline: HistoryEntry) -> Bool {
-        let state = Told(
+    private mutating func observe(_ outline: HistoryEntry) -> Bool {
+        let state = SentState(
             created: outline.created, isCompleted: outline.completed != nil, generation: outline.generation)
-        return told.updateValue(state, forKey: outline.reference) != state
+        return sent.updateValue(state, forKey: outline.reference) != state
     }
 }
 

@@ -17,11 +17,11 @@ final class HistoryRecording: Sendable {
     /// Longest wait for a part that others have to give: the end of the build's events, documents of its image.
     ///
     /// The client's answer waits for the record: clients read it right after.
-    static let partLimit = Duration.seconds(5)
+    static let partTimeout = Duration.seconds(5)
     /// From this many nanoseconds on, somebody may have attached to a build, and the wait for a copy is little beside it.
     private static let longBuild: Int64 = 1_000_000_000
     /// Events that are written at once.
-    private static let eventsAtOnce = 1_024
+    private static let eventBatchSize = 1_024
     /// In the record's `exporterResponse`: the build failed as its home stopped, so its client may go on at another one.
     static let interruptedKey = "peerbuild.interrupted"
 
@@ -64,11 +64,11 @@ final class HistoryRecording: Sendable {
         started = .with {
             $0.ref = request.reference
             $0.frontend = frontend
-            $0.frontendAttrs = RecordedAttributes.withoutSecrets(request.attributes)
+            $0.frontendAttrs = SecretRedaction.redactingSecrets(request.attributes)
             $0.exporters = request.exporters.map { exporter in
                 .with {
                     $0.type = exporter.type.rawValue
-                    $0.attrs = RecordedAttributes.withoutSecrets(exporter.attributes)
+                    $0.attrs = SecretRedaction.redactingSecrets(exporter.attributes)
                 }
             }
             $0.createdAt = StatusMessage.timestamp(created)
@@ -76,7 +76,7 @@ final class HistoryRecording: Sendable {
     }
 
     /// Notes what the frontend or the client made.
-    func note(_ result: BuildResult) { self.result.withLock { $0 = result } }
+    func observe(_ result: BuildResult) { self.result.withLock { $0 = result } }
 
     /// Stores the record of the build, which has ended; `error` is why it failed.
     ///
@@ -94,7 +94,7 @@ final class HistoryRecording: Sendable {
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
         let status = error.map { RecordedError.status(of: $0) }
         await part("its log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
-        await part("its steps", &draft) { try self.addStory(to: &$0) }
+        await part("its steps", &draft) { try self.addTimeline(to: &$0) }
         if let status { await part("its error", &draft) { try self.add(status, to: &$0) } }
         await part("the inputs of its steps", &draft) { try self.addInputs(to: &$0) }
         await part("its image", &draft) { try await self.addImages(to: &$0) }
@@ -107,7 +107,7 @@ final class HistoryRecording: Sendable {
             entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
             // A client that has its answer takes the build to no other home: only the record is left for `attach`.
             if !isInterrupted, isDetached || completed - created >= Self.longBuild {
-                try await history.finishWithCopy(entry)
+                try await history.finishReplicated(entry)
             } else {
                 try await history.finish(entry)
             }
@@ -146,8 +146,8 @@ final class HistoryRecording: Sendable {
     ) async {
         let before = draft
         do {
-            let late = BuildError("nothing came within \(Self.partLimit)")
-            draft = try await withTimeLimit(Self.partLimit, orThrow: late) {
+            let timedOut = BuildError("nothing came within \(Self.partTimeout)")
+            draft = try await withTimeLimit(Self.partTimeout, orThrow: timedOut) {
                 var draft = before
                 try await add(&draft)
                 return draft
@@ -168,11 +168,11 @@ final class HistoryRecording: Sendable {
         var (counts, trace, open, batch) = (StepCounts(), BuildTrace(), OpenVertices(), [BuildEvent]())
         for await event in build.events() {
             if case .status(let status) = event, status.name == StepAttempt.statusName { continue }
-            counts.note(event)
-            trace.note(event)
-            open.note(event)
+            counts.observe(event)
+            trace.observe(event)
+            open.observe(event)
             batch.append(event)
-            guard batch.count >= Self.eventsAtOnce else { continue }
+            guard batch.count >= Self.eventBatchSize else { continue }
             try log.write(try StatusLog.encoded(batch))
             batch = []
         }
@@ -188,10 +188,10 @@ final class HistoryRecording: Sendable {
         draft.record.trace = draft.add(try write(spans), BuildTrace.mediaType)
     }
 
-    private func addStory(to draft: inout Draft) throws {
-        guard let blob = try build.storyText.map(write) else { return }
+    private func addTimeline(to draft: inout Draft) throws {
+        guard let blob = try build.timeline.map(write) else { return }
         draft.add(blob)
-        draft.record.exporterResponse[BuildRecords.storyKey] = blob.digest.description
+        draft.record.exporterResponse[DashboardHistory.timelineKey] = blob.digest.description
     }
 
     private func add(_ status: Google_Rpc_Status, to draft: inout Draft) throws {
@@ -203,12 +203,12 @@ final class HistoryRecording: Sendable {
 
     private func addInputs(to draft: inout Draft) throws {
         let masks = RecordedInputs.Masks(
-            isSecret: { RecordedAttributes.isSecret($0) }, withoutLogins: { RecordedAttributes.withoutLogins($0) })
+            isSecret: { SecretRedaction.isSecret($0) }, redactingCredentials: { SecretRedaction.redactingCredentials($0) })
         guard let inputs = build.recordInputs(masks) else { return }
         let blob = try write(inputs.bytes)
         draft.add(blob)
         draft.record.exporterResponse[RecordedInputs.key] =
-            ([blob.digest.description] + inputs.likeness).joined(separator: " ")
+            ([blob.digest.description] + inputs.fingerprint).joined(separator: " ")
     }
 
     /// Each exporter that made an image says which.
@@ -263,7 +263,7 @@ enum RecordedError {
     }
 
     static func status(of error: any Error) -> Google_Rpc_Status {
-        var status = BuildFailure.status(of: error)
+        var status = ErrorStatus.status(of: error)
         guard let error = error as? BuildError else { return status }
         let name = error.step?.description["llb.customname"] ?? error.vertex?.description ?? "build"
         let frames = error.sources.map {
@@ -295,7 +295,7 @@ struct StepCounts {
     var cached: Int { steps.values.count { $0.isCached } }
     var completed: Int { steps.values.count { $0.isCompleted } }
 
-    mutating func note(_ event: BuildEvent) {
+    mutating func observe(_ event: BuildEvent) {
         switch event {
         case .vertex(let vertex):
             var step = steps[vertex.digest] ?? Step()

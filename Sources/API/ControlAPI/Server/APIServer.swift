@@ -44,7 +44,7 @@ package final class APIServer: Sendable {
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        live: (any LiveCluster)? = nil, door: AdmissionGate = AdmissionGate(), telemetry: APITelemetry = APITelemetry(),
+        live: (any DashboardStream)? = nil, gate: AdmissionGate = AdmissionGate(), telemetry: APITelemetry = APITelemetry(),
         isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
@@ -67,22 +67,22 @@ package final class APIServer: Sendable {
         var services: [any RegistrableRPCService] = [
             ControlService(
                 backend: backend, cache: cache, history: history, builds: builds, sessions: sessions,
-                shutdown: shutdown, watch: BuildWatch(telemetry: telemetry, cluster: cluster, logger: logger),
+                shutdown: shutdown, telemetry: BuildTelemetry(telemetry: telemetry, cluster: cluster, logger: logger),
                 logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
-            HealthService(door: door, isJoining: isJoining),
+            HealthService(gate: gate, isJoining: isJoining),
             ClusterService(cluster: cluster),
-            BuildsService(history: history, own: builds, cluster: running, live: live, door: door, shutdown: shutdown),
+            BuildsService(history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
-        records = BuildRecords(history: history, running: running ?? builds)
+        records = DashboardHistory(history: history, running: running ?? builds)
         running?.include(builds, at: sockets.map(\.address.description))
         self.builds = builds
         self.tls = secured
         self.shutdown = shutdown
         self.servers = transports.map {
-            GRPCServer(transport: $0, services: services, interceptors: [DoorInterceptor(door: door)])
+            GRPCServer(transport: $0, services: services, interceptors: [AdmissionInterceptor(gate: gate)])
         }
         self.sockets = sockets
         self.addresses = sockets.map(\.address)
@@ -187,7 +187,7 @@ package enum APIServerError: Error, Hashable, Sendable, CustomStringConvertible 
 
 /// Logs failed TLS handshakes and dropped connections of clients, each reason at most once a minute.
 final class HandshakeLog: Sendable {
-    private static let period = Duration.seconds(60)
+    private static let logInterval = Duration.seconds(60)
 
     private let logger: Logger
     /// By reason, of which OpenSSL and the kernel have a fixed set.
@@ -197,7 +197,7 @@ final class HandshakeLog: Sendable {
 
     func log(_ event: String, client: String, reason: String) {
         let suppressed = reasons.withLock { reasons -> Int? in
-            if let last = reasons[reason], .now < last.logged + Self.period {
+            if let last = reasons[reason], .now < last.logged + Self.logInterval {
                 reasons[reason]?.suppressed += 1
                 return nil
             }

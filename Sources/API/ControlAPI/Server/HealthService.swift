@@ -11,13 +11,13 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
     ]
 
     /// Between two looks at the door for a client that watches.
-    private static let watchPeriod = Duration.milliseconds(250)
+    private static let watchInterval = Duration.milliseconds(250)
 
-    var door = AdmissionGate()
+    var gate = AdmissionGate()
     var isJoining: @Sendable () -> Bool = { false }
 
     private var status: Grpc_Health_V1_HealthCheckResponse.ServingStatus {
-        door.refusal == nil && !isJoining() ? .serving : .notServing
+        gate.refusal == nil && !isJoining() ? .serving : .notServing
     }
 
     func check(
@@ -47,7 +47,7 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
             let current = Self.names.contains(request.service) ? status : .serviceUnknown
             if current != sent { try await response.write(.with { $0.status = current }) }
             sent = current
-            try await Task.sleep(for: Self.watchPeriod)
+            try await Task.sleep(for: Self.watchInterval)
         }
     }
 }

@@ -21,7 +21,7 @@ final class AgentConnection: ByteDuplex {
 
     func write(_ bytes: [UInt8]) async throws {
         if let outcome = closed.outcome { try outcome.get() }
-        try await PieceSink(pieceBytesMax: Self.pieceBytesMax) { try await self.outgoing.send(Array($0)) }.write(bytes)
+        try await ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { try await self.outgoing.send(Array($0)) }.write(bytes)
     }
 
     func finishWriting() async { outgoing.finish() }
@@ -41,7 +41,7 @@ final class AgentConnection: ByteDuplex {
                     self.incoming.finish()
                     self.closed.fulfil(())
                 } catch {
-                    let error = session.meaning(of: error)
+                    let error = session.translated(error)
                     self.incoming.finish(throwing: error)
                     self.closed.fail(error)
                 }

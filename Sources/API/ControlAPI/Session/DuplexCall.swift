@@ -11,11 +11,11 @@ internal import Tasks
 /// write the request that the server waits for. The body therefore runs beside the response.
 struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>: Sendable {
     /// Messages that may wait for the body; more wait in HTTP/2's windows.
-    private static var answersWaitingMax: Int { 16 }
+    private static var responseBufferSize: Int { 16 }
 
     private let writer: RPCWriter<Request>
     /// What the other side sends; only one task may read it.
-    let answers: BoundedChannel<Response>
+    let responses: BoundedChannel<Response>
 
     /// Writes a message, waiting while the other side is slower.
     ///
@@ -29,7 +29,7 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
     }
 
     /// The next message; nil when the other side is done.
-    func receive() async throws -> Response? { try await answers.next() }
+    func receive() async throws -> Response? { try await responses.next() }
 
     /// Runs the call until the body has ended, the request stream with it, and the other side has answered.
     ///
@@ -39,13 +39,13 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
         _ method: MethodDescriptor, on session: TunneledSession, metadata: Metadata = [:], needsStatus: Bool = true,
         _ body: @escaping @Sendable (DuplexCall) async throws -> Value
     ) async throws -> Value {
-        let answers = BoundedChannel<Response>(capacity: answersWaitingMax)
+        let responses = BoundedChannel<Response>(capacity: responseBufferSize)
         let outcome = Promise<Value>()
         let request = StreamingClientRequest<Request>(metadata: metadata) { writer in
             // Nobody reads after the body: what still comes is dropped, and must not hold the response up.
-            defer { answers.finish() }
+            defer { responses.finish() }
             do {
-                outcome.fulfil(try await body(DuplexCall(writer: writer, answers: answers)))
+                outcome.fulfil(try await body(DuplexCall(writer: writer, responses: responses)))
             } catch let error as StreamClosed {
                 // Thrown on, it would reset the stream, perhaps before the status that closed it has been read.
                 outcome.fail(error)
@@ -60,10 +60,10 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
                 deserializer: ProtobufDeserializer<Response>(), options: session.callOptions
             ) { response in
                 do {
-                    for try await message in response.messages { try await answers.send(message) }
-                    answers.finish()
+                    for try await message in response.messages { try await responses.send(message) }
+                    responses.finish()
                 } catch {
-                    answers.finish(throwing: error)
+                    responses.finish(throwing: error)
                     throw error
                 }
                 return try await outcome.value
@@ -92,7 +92,7 @@ private struct StreamClosed: Error {
 }
 
 /// Cuts what is written into pieces that fit a message.
-struct PieceSink: ByteSink {
+struct ChunkingSink: ByteSink {
     let pieceBytesMax: Int
     let send: @Sendable (ArraySlice<UInt8>) async throws -> Void
 

@@ -1,35 +1,35 @@
 internal import Interfaces
 
 /// Why a client's session could not do what a build asked of it.
-package enum SessionError: ClientFault, Hashable, Sendable, CustomStringConvertible {
+package enum SessionError: ClientCausedError, Hashable, Sendable, CustomStringConvertible {
     /// No session of that id was opened in time.
     case missing(id: String)
     /// The client went away.
     case ended(id: String)
     /// The client is there but hangs: it did not answer pings.
-    case silent(id: String, seconds: Int64)
+    case unresponsive(id: String, seconds: Int64)
     /// The client did not do in time what it was asked for.
-    case late(String, seconds: Int64)
+    case timedOut(String, seconds: Int64)
     /// The client does not offer the service.
     case notServed(method: String)
     /// The client's own answer.
     case refused(String)
     case secretTooLarge(id: String, bytes: Int)
-    case badAnswer(method: String, reason: String)
+    case invalidResponse(method: String, reason: String)
 
     package var description: String {
         switch self {
         case .missing(let id): "no active session for \(id): context deadline exceeded"
         case .ended(let id): "the client's session \(id) ended before the build did"
-        case .silent(let id, let seconds):
+        case .unresponsive(let id, let seconds):
             "the client of session \(id) hangs: it has answered no ping for \(seconds) s"
-        case .late(let what, let seconds): "the client was asked for \(what) and has not answered for \(seconds) s"
+        case .timedOut(let what, let seconds): "the client was asked for \(what) and has not answered for \(seconds) s"
         case .notServed(let method) where method == TunneledSession.diffCopy: "no local sources enabled"
         case .notServed(let method): "the client does not serve \(method)"
         case .refused(let message): message
         case .secretTooLarge(let id, let bytes):
             "secret \(id) has \(bytes) bytes; at most \(TunneledSession.secretBytesMax) are allowed"
-        case .badAnswer(let method, let reason): "the client's answer to \(method) makes no sense: \(reason)"
+        case .invalidResponse(let method, let reason): "the client's answer to \(method) makes no sense: \(reason)"
         }
     }
 }

@@ -29,13 +29,13 @@ struct TunneledContentStore: SessionContentStore {
                 Content.Method.Info.descriptor,
                 Containerd_Services_Content_V1_InfoRequest.with { $0.digest = digest.description }, metadata: metadata)
             guard answer.info.size >= 0 else {
-                throw SessionError.badAnswer(method: "Content/Info", reason: "size \(answer.info.size)")
+                throw SessionError.invalidResponse(method: "Content/Info", reason: "size \(answer.info.size)")
             }
             return answer.info.size
         } catch let error as RPCError where error.code == .notFound {
             return nil
         } catch {
-            throw session.meaning(of: error)
+            throw session.translated(error)
         }
     }
 
@@ -48,19 +48,19 @@ struct TunneledContentStore: SessionContentStore {
                 $0.offset = offset
             }
             let patience = TunneledSession.filesPatience
-            let isRead: Void? = try await withSilenceLimit(patience) { heard in
+            let isRead: Void? = try await withIdleTimeout(patience) { recordActivity in
                 try await session.callStreaming(Content.Method.Read.descriptor, request, metadata: metadata) {
                     (answer: Containerd_Services_Content_V1_ReadContentResponse) in
-                    heard()
+                    recordActivity()
                     try await piece(Array(answer.data))
-                    heard()
+                    recordActivity()
                 }
             }
             guard isRead != nil else {
-                throw SessionError.late("the blob \(digest)", seconds: patience.components.seconds)
+                throw SessionError.timedOut("the blob \(digest)", seconds: patience.components.seconds)
             }
         } catch {
-            throw session.meaning(of: error)
+            throw session.translated(error)
         }
     }
 
@@ -76,7 +76,7 @@ struct TunneledContentStore: SessionContentStore {
         } catch let error as RPCError where error.code == .alreadyExists {
             // The client has the blob.
         } catch {
-            throw session.meaning(of: error)
+            throw session.translated(error)
         }
     }
 
@@ -92,12 +92,12 @@ struct TunneledContentStore: SessionContentStore {
             $0.expected = digest.description
         }
         try await call.send(announcement)
-        try await Self.expectAnswer(call)
+        try await Self.expectResponse(call)
         let progress = WriteProgress()
         try await body(
-            PieceSink(pieceBytesMax: Self.pieceBytesMax) { piece in
+            ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { piece in
                 if progress.unacknowledged == Self.unacknowledgedMax {
-                    try await Self.expectAnswer(call)
+                    try await Self.expectResponse(call)
                     progress.acknowledged()
                 }
                 try await call.send(
@@ -111,22 +111,22 @@ struct TunneledContentStore: SessionContentStore {
                 progress.sent(piece.count)
             })
         guard progress.offset == size else {
-            throw SessionError.badAnswer(
+            throw SessionError.invalidResponse(
                 method: "Content/Write", reason: "\(digest) has \(progress.offset) bytes instead of \(size)")
         }
         var commit = announcement
         commit.action = .commit
         commit.offset = size
         try await call.send(commit)
-        while try await Self.expectAnswer(call).action != .commit {}
+        while try await Self.expectResponse(call).action != .commit {}
     }
 
     @discardableResult
-    private static func expectAnswer(
+    private static func expectResponse(
         _ call: WriteCall
     ) async throws -> Containerd_Services_Content_V1_WriteContentResponse {
         guard let answer = try await call.receive() else {
-            throw SessionError.badAnswer(method: "Content/Write", reason: "it ended before the blob was committed")
+            throw SessionError.invalidResponse(method: "Content/Write", reason: "it ended before the blob was committed")
         }
         return answer
     }

@@ -17,16 +17,16 @@ extension TunneledSession {
         _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> DirectoryChanges {
         guard serves(Self.diffCopy) else { throw SessionError.notServed(method: Self.diffCopy) }
-        let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .doubtedMetadata : .checkedMetadata
+        let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
         let receiver = DirectoryReceiver(
             root: directory, comparison: request.comparison == .none ? .none : comparison,
-            wanted: request.wholePatterns, isPrivate: true)
+            wanted: request.contentPatterns, isPrivate: true)
         do {
-            let received = try await withSilenceLimit(Self.filesPatience) { [transport] heard in
+            let received = try await withIdleTimeout(Self.filesPatience) { [transport] recordActivity in
                 try await transport.withBulkCall(
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
                 ) { call in
-                    let packets = PacketCall(call, heard: heard)
+                    let packets = PacketCall(call, recordActivity: recordActivity)
                     do {
                         let outcome = try await receiver.run(packets: packets, send: packets.send, progress: progress)
                         // The client says FIN last; what becomes of the stream after that does not matter.
@@ -39,17 +39,17 @@ extension TunneledSession {
                 }
             }
             guard let outcome = received else {
-                throw SessionError.late(
+                throw SessionError.timedOut(
                     "the directory \(request.name)", seconds: Self.filesPatience.components.seconds)
             }
-            guard !outcome.isOtherTree else {
+            guard !outcome.isDifferentDirectory else {
                 var whole = request
                 whole.comparison = .none
                 return try await receiveDirectory(whole, into: directory, progress: progress)
             }
             return DirectoryChanges(entries: outcome.entries, bytes: outcome.bytes)
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -64,14 +64,14 @@ extension TunneledSession {
                 metadata: SyncMetadata.of(exporter: index, metadata)
             ) { call in
                 try await write(
-                    PieceSink(pieceBytesMax: Self.pieceBytesMax) { piece in
+                    ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { piece in
                         try await call.send(.with { $0.data = Data(piece) })
                     })
             }
         } catch let error as RPCError where error.code == .alreadyExists {
             // The client has the file and wants no more of it.
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -86,16 +86,16 @@ extension TunneledSession {
                 Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
                 metadata: SyncMetadata.ofDirectory(exporter: index, [:]), needsStatus: false
             ) { call in
-                try await sender.run(packets: call.answers, send: { try await call.send($0) }, progress: progress)
+                try await sender.run(packets: call.responses, send: { try await call.send($0) }, progress: progress)
             }
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 }
 
 /// Sends trees in fsutil's protocol over a connection whose pieces are its packets.
-package struct ClientTreeSender: TreeSender {
+package struct FSUtilTreeSender: TreeSender {
     package init() {}
 
     package func send(
@@ -138,7 +138,7 @@ extension TunneledSession {
                 }
             }
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 }
@@ -150,14 +150,14 @@ final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
     typealias Packet = Fsutil_Types_Packet
 
     private let call: BulkCall
-    private let heard: () -> Void
+    private let recordActivity: () -> Void
     private var unread: ArraySlice<[UInt8]> = []
     private var unsent: [[UInt8]] = []
 
     /// Calls `heard` whenever packets have arrived.
-    init(_ call: BulkCall, heard: @escaping () -> Void) {
+    init(_ call: BulkCall, recordActivity: @escaping () -> Void) {
         self.call = call
-        self.heard = heard
+        self.recordActivity = recordActivity
     }
 
     func makeAsyncIterator() -> PacketCall { self }
@@ -166,7 +166,7 @@ final class PacketCall: AsyncSequence, AsyncIteratorProtocol {
         if unread.isEmpty {
             await flush()
             unread = try await call.receive()?[...] ?? []
-            heard()
+            recordActivity()
         }
         guard let bytes = unread.popFirst() else { return nil }
         do {

@@ -17,7 +17,7 @@ extension TunneledSession {
         guard
             let answer: Response = try await withTimeLimit(
                 Self.answerPatience, { try await self.call(method, request) })
-        else { throw SessionError.late(what, seconds: Self.answerPatience.components.seconds) }
+        else { throw SessionError.timedOut(what, seconds: Self.answerPatience.components.seconds) }
         return answer
     }
 
@@ -33,7 +33,7 @@ extension TunneledSession {
         } catch let error as RPCError where error.code == .notFound || error.code == .unimplemented {
             return nil
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -48,7 +48,7 @@ extension TunneledSession {
         } catch let error as RPCError where error.code == .unimplemented {
             return nil
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -75,7 +75,7 @@ extension TunneledSession {
         } catch let error as RPCError where error.code == .unimplemented || error.code == .unavailable {
             return nil
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -88,7 +88,7 @@ extension TunneledSession {
             return true
         } catch is RPCError {
             // Any answer but yes means that the client does not expose the agent; a lost client is another matter.
-            if case let error as SessionError = meaning(of: CancellationError()) { throw error }
+            if case let error as SessionError = translated(CancellationError()) { throw error }
             return false
         }
     }
@@ -112,7 +112,7 @@ extension TunneledSession {
         } catch let error as RPCError where Self.isWithoutService(error) {
             return []
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -124,7 +124,7 @@ extension TunneledSession {
         } catch let error as RPCError where Self.isWithoutService(error) {
             // Most clients only choose exporters.
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 
@@ -142,7 +142,7 @@ extension TunneledSession {
                 while let message = try await call.receive() { try await body(Array(message.data)) }
             }
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
     }
 }
@@ -150,7 +150,7 @@ extension TunneledSession {
 /// The client's own decisions about sources.
 extension TunneledSession {
     private typealias Service = Moby_Buildkit_V1_Sourcepolicy_Policysession_PolicyVerifier
-    private typealias Question = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyRequest
+    private typealias Request = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyRequest
     private typealias Answer = Moby_Buildkit_V1_Sourcepolicy_Policysession_CheckPolicyResponse
 
     /// How long a policy may take for one answer; it may fetch keys and look signatures up in public logs.
@@ -159,26 +159,26 @@ extension TunneledSession {
     func checkPolicy(
         of source: Pb_SourceOp, platform: Platform?, known: ResolvedSource?
     ) async throws -> PolicyAnswer {
-        let question = Question.with {
+        let request = Request.with {
             if let platform { $0.platform = WorkerMessage.platform(platform) }
             $0.source = known.map(SourceMetaMessage.response) ?? .with { $0.source = source }
         }
         let answer: Answer?
         do {
             answer = try await withTimeLimit(Self.policyPatience) {
-                try await self.call(Service.Method.CheckPolicy.descriptor, question)
+                try await self.call(Service.Method.CheckPolicy.descriptor, request)
             }
         } catch {
-            throw meaning(of: error)
+            throw translated(error)
         }
         guard let answer else {
-            throw SessionError.late(
+            throw SessionError.timedOut(
                 "its policy's decision about \(source.identifier)", seconds: Self.policyPatience.components.seconds)
         }
-        return try Self.meaning(of: answer)
+        return try Self.translated(answer)
     }
 
-    private static func meaning(of answer: Answer) throws -> PolicyAnswer {
+    private static func translated(_ answer: Answer) throws -> PolicyAnswer {
         switch answer.result {
         case .request(let request):
             return .ask(try SourceMetaMessage.query(request))

@@ -21,7 +21,7 @@ final class TunneledSession: ClientSession {
     let sharedKey: String
 
     private let methods: Set<String>
-    private let tunnel: SessionTunnel
+    private let tunnel: SessionTransport
     let client: GRPCClient<HTTP2ClientTransport>
     private let closed = Promise<SessionError>()
     private let health: SessionHealth
@@ -31,7 +31,7 @@ final class TunneledSession: ClientSession {
 
     /// A session whose client serves `methods`, each as `/package.Service/Method`.
     init(
-        id: String, sharedKey: String, methods: some Sequence<String>, tunnel: SessionTunnel,
+        id: String, sharedKey: String, methods: some Sequence<String>, tunnel: SessionTransport,
         health: SessionHealth = SessionHealth()
     ) {
         self.id = id
@@ -51,7 +51,7 @@ final class TunneledSession: ClientSession {
 
     /// Carries the session until the client ends it; everything under way fails then.
     func run(
-        from incoming: RPCAsyncSequence<SessionTunnel.Message, any Error>, to outgoing: RPCWriter<SessionTunnel.Message>
+        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>, to outgoing: RPCWriter<SessionTransport.Message>
     ) async {
         await withDiscardingTaskGroup { group in
             group.addTask {
@@ -72,13 +72,13 @@ final class TunneledSession: ClientSession {
 
     /// Moves bytes until the client ends the session or is found to hang.
     private func carry(
-        from incoming: RPCAsyncSequence<SessionTunnel.Message, any Error>, to outgoing: RPCWriter<SessionTunnel.Message>
+        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>, to outgoing: RPCWriter<SessionTransport.Message>
     ) async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { try? await self.tunnel.pump(from: incoming, to: outgoing) }
             group.addTask {
                 guard let silence = try? await self.health.watch(self) else { return }
-                self.closed.fulfil(.silent(id: self.id, seconds: silence.components.seconds))
+                self.closed.fulfil(.unresponsive(id: self.id, seconds: silence.components.seconds))
             }
             await group.next()
             group.cancelAll()
@@ -96,7 +96,7 @@ final class TunneledSession: ClientSession {
     func runInBackground(_ work: @escaping @Sendable () async -> Void) { backgroundStart.yield(work) }
 
     /// What an error of a call means to a build.
-    func meaning(of error: any Error) -> any Error {
+    func translated(_ error: any Error) -> any Error {
         if let reason = try? closed.outcome?.get() { return reason }
         guard let error = error as? RPCError else { return error }
         if error.code == .cancelled, Task.isCancelled { return CancellationError() }
@@ -127,14 +127,14 @@ final class TunneledSession: ClientSession {
     /// Throws `RPCError` as the client sent it.
     func callStreaming<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
         _ method: MethodDescriptor, _ request: Request, metadata: Metadata,
-        onAnswer: @escaping @Sendable (Response) async throws -> Void
+        onResponse: @escaping @Sendable (Response) async throws -> Void
     ) async throws {
         try await client.serverStreaming(
             request: ClientRequest(message: request, metadata: metadata), descriptor: method,
             serializer: ProtobufSerializer<Request>(), deserializer: ProtobufDeserializer<Response>(),
             options: callOptions
         ) { response in
-            for try await message in response.messages { try await onAnswer(message) }
+            for try await message in response.messages { try await onResponse(message) }
         }
     }
 }
@@ -142,7 +142,7 @@ final class TunneledSession: ClientSession {
 /// An HTTP/2 client connection whose bytes travel as the messages of another call.
 ///
 /// The client of `Control.Session` is the HTTP/2 *server* inside.
-struct SessionTunnel: Sendable {
+struct SessionTransport: Sendable {
     typealias Message = Moby_Buildkit_V1_BytesMessage
 
     /// Flow-control window inside the tunnel; Go's side takes 1 MiB too.
@@ -188,11 +188,11 @@ struct SessionTunnel: Sendable {
 struct SessionHealth: Sendable {
     /// The header by which a client asks for a shorter limit, in milliseconds; at least a second.
     static let header = "x-buildkit-session-health-custom-timeout"
-    private static let shortestLimit = Duration.seconds(1)
+    private static let timeoutMin = Duration.seconds(1)
 
     var interval = Duration.seconds(5)
     /// How long an answer may take; a slow link may make it slow, so it grows with the answers before.
-    var limit = Duration.seconds(15)
+    var timeout = Duration.seconds(15)
     /// Pings in a row without an answer.
     var failuresMax = 2
 
@@ -200,8 +200,8 @@ struct SessionHealth: Sendable {
         guard let text = metadata[stringValues: Self.header].first(where: { _ in true }),
             let milliseconds = Int64(text), milliseconds > 0
         else { return }
-        limit = max(.milliseconds(milliseconds), Self.shortestLimit)
-        interval = limit
+        timeout = max(.milliseconds(milliseconds), Self.timeoutMin)
+        interval = timeout
         failuresMax = 1
     }
 
@@ -214,7 +214,7 @@ struct SessionHealth: Sendable {
         while failures < failuresMax {
             try await clock.sleep(for: interval)
             let start = clock.now
-            if try await answers(session, within: max(limit, latest * 3 / 2)) {
+            if try await answers(session, within: max(timeout, latest * 3 / 2)) {
                 failures = 0
                 lastAnswer = clock.now
             } else {
@@ -227,8 +227,8 @@ struct SessionHealth: Sendable {
 
     /// Whether the client says anything; that it does not know the question is an answer too, and a broken connection ends
     /// the session by itself.
-    private func answers(_ session: TunneledSession, within limit: Duration) async throws -> Bool {
-        let answer: Void? = try await withTimeLimit(limit) {
+    private func answers(_ session: TunneledSession, within timeout: Duration) async throws -> Bool {
+        let answer: Void? = try await withTimeLimit(timeout) {
             do {
                 let _: Grpc_Health_V1_HealthCheckResponse = try await session.call(
                     Grpc_Health_V1_Health.Method.Check.descriptor, Grpc_Health_V1_HealthCheckRequest())

@@ -20,7 +20,7 @@ enum StatusMessage {
         }
     }
 
-    static func status(_ status: StatusProgress) -> Moby_Buildkit_V1_VertexStatus {
+    static func status(_ status: VertexStatus) -> Moby_Buildkit_V1_VertexStatus {
         .with {
             $0.id = status.id
             $0.vertex = status.vertex.description

@@ -10,7 +10,7 @@ enum StatusStream {
     /// Events that may wait for the client; the build's own log bounds what waits behind them.
     private static let waitingMax = 1024
     /// Time that a batch is given to fill; clients draw about ten times a second.
-    private static let batching = Duration.milliseconds(20)
+    private static let batchInterval = Duration.milliseconds(20)
 
     static func write(
         _ events: AsyncStream<BuildEvent>, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
@@ -30,10 +30,10 @@ enum StatusStream {
             }
             var open = OpenVertices()
             while let events = try await queue.takeAll() {
-                for event in events { open.note(event) }
+                for event in events { open.observe(event) }
                 try await send(events)
                 // The end of the build does not wait for a batch to fill.
-                _ = try await withTimeLimit(batching) { try await queue.waitForEnd() }
+                _ = try await withTimeLimit(batchInterval) { try await queue.waitForEnd() }
             }
             // Clients show a vertex without an end as running for ever.
             let ends = open.cancelled(at: UnixTime.now())
@@ -102,7 +102,7 @@ struct OpenVertices {
     private var order: [Digest] = []
     private var open: [Digest: VertexProgress] = [:]
 
-    mutating func note(_ event: BuildEvent) {
+    mutating func observe(_ event: BuildEvent) {
         guard case .vertex(let vertex) = event else { return }
         if vertex.started != nil, vertex.completed == nil {
             if open.updateValue(vertex, forKey: vertex.digest) == nil { order.append(vertex.digest) }

@@ -20,7 +20,7 @@ final class CallState: @unchecked Sendable {
     var reader: MessageReader
     var received: Deque<ReceivedPart> = []
     /// Bytes that came and for which the stream's window was not opened again.
-    var windowDebt = 0
+    var unacknowledgedBytes = 0
     /// Bytes that came and were not read.
     var unreadBytes = 0
     /// Nothing more comes: all is well, or why not.
@@ -36,7 +36,7 @@ final class CallState: @unchecked Sendable {
     /// The session has taken the last byte.
     var hasSentAll = false
     /// The session asked for bytes when there were none.
-    var isStarved = false
+    var isDeferred = false
     var writers = WaitList()
 
     /// The stream is gone: what is written goes nowhere.

@@ -1,14 +1,14 @@
 internal import GRPCCore
 
 /// Sends a server's answer.
-struct AnswerWriter: ClosableRPCWriterProtocol {
+struct ResponseWriter: ClosableRPCWriterProtocol {
     let connection: HTTP2Connection
     let state: CallState
 
     func write(_ part: RPCResponsePart<[UInt8]>) async throws {
         switch part {
         case .metadata(let metadata):
-            connection.answer(state, try ResponseHead.fields(metadata))
+            connection.respond(state, try ResponseHead.fields(metadata))
         case .message(let bytes): try await connection.send(CollectionOfOne(bytes), on: state)
         case .status(let status, let metadata): connection.finish(state, status, metadata)
         }

@@ -22,7 +22,7 @@ extension [HeaderField] {
     var metadata: Metadata {
         var metadata = Metadata()
         metadata.reserveCapacity(count)
-        for field in self where !HeaderNames.isTransports(field.name) {
+        for field in self where !HeaderNames.isReserved(field.name) {
             guard field.name.hasSuffix("-bin") else {
                 metadata.addString(field.value, forKey: field.name)
                 continue
@@ -42,7 +42,7 @@ extension [HeaderField] {
     mutating func append(_ metadata: Metadata) throws(RPCError) {
         for (key, value) in metadata {
             let name = key.lowercased()
-            guard !HeaderNames.isTransports(name) else { continue }
+            guard !HeaderNames.isReserved(name) else { continue }
             let text = value.encoded()
             guard text.utf8.allSatisfy({ $0 >= 0x20 && $0 != 0x7F }), HeaderNames.isValid(name) else {
                 throw RPCError(
@@ -55,7 +55,7 @@ extension [HeaderField] {
 
 enum HeaderNames {
     /// Whether a field speaks to the transport and not to the application.
-    static func isTransports(_ name: String) -> Bool {
+    static func isReserved(_ name: String) -> Bool {
         switch name {
         case "content-type", "te", "grpc-status", "grpc-message", "grpc-encoding", "grpc-accept-encoding", "trailer",
             "connection", "transfer-encoding":
@@ -145,7 +145,7 @@ enum ResponseHead {
     /// What comes after them.
     static func trailers(_ status: Status, _ metadata: Metadata) -> [HeaderField] {
         var fields = [HeaderField("grpc-status", String(status.code.rawValue))]
-        if !status.message.isEmpty { fields.append(HeaderField("grpc-message", StatusText.encoded(status.message))) }
+        if !status.message.isEmpty { fields.append(HeaderField("grpc-message", GRPCMessageEncoding.encoded(status.message))) }
         // A status must not be lost for a detail that can't be said.
         try? fields.append(metadata)
         return fields
@@ -157,7 +157,7 @@ enum ResponseHead {
     }
 
     /// Why headers are no answer of a gRPC server; nil when they are.
-    static func fault(in fields: [HeaderField]) -> RPCError? {
+    static func error(in fields: [HeaderField]) -> RPCError? {
         let status = fields[":status"] ?? ""
         guard status == "200" else {
             // As gRPC's table of HTTP status codes has it.
@@ -185,12 +185,12 @@ enum ResponseHead {
             return Status(code: .unknown, message: "the server ended the call without a status")
         }
         let code = Int(text).flatMap { Status.Code(rawValue: $0) } ?? .unknown
-        return Status(code: code, message: StatusText.decoded(fields["grpc-message"] ?? ""))
+        return Status(code: code, message: GRPCMessageEncoding.decoded(fields["grpc-message"] ?? ""))
     }
 }
 
 /// `grpc-message` as headers carry it: UTF-8 with percent signs for all but printable ASCII.
-enum StatusText {
+enum GRPCMessageEncoding {
     static func encoded(_ text: String) -> String {
         var bytes: [UInt8] = []
         for byte in text.utf8 {

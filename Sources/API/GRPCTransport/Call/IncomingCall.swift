@@ -30,12 +30,12 @@ struct IncomingCall: Sendable {
             let stream = RPCStream(
                 descriptor: method,
                 inbound: Inbound(wrapping: ReceivedParts(connection: connection, state: state) { $0.request }),
-                outbound: Outbound(wrapping: AnswerWriter(connection: connection, state: state)))
+                outbound: Outbound(wrapping: ResponseWriter(connection: connection, state: state)))
             await withTaskGroup(of: Void.self) { group in
                 group.addTask { [context] in await handler(stream, context) }
                 group.addTask {
                     for await _ in gone {}
-                    try? await Task.sleep(for: connection.limits.cancellationGrace)
+                    try? await Task.sleep(for: connection.limits.cancellationGracePeriod)
                 }
                 await group.next()
                 group.cancelAll()
@@ -91,5 +91,5 @@ package struct CallerConnection: ServerContext.TransportSpecific {
     package var isOpen: Bool { connection.locked { connection.closing == nil } }
 
     /// Tells the client to make its next calls on a new connection; those under way go on.
-    package func sendAway() { connection.beginShutdown() }
+    package func sendGoAway() { connection.beginShutdown() }
 }

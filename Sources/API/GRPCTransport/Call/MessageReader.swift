@@ -2,7 +2,7 @@ internal import CZlib
 
 /// Finds gRPC's messages in a stream of bytes: each has a flag, its length in four bytes, and its content.
 struct MessageReader {
-    enum Fault: Error, Hashable {
+    enum Failure: Error, Hashable {
         /// The flag says so, though the call's headers name no compression.
         case compressed
         /// A flag that gRPC does not know.
@@ -32,7 +32,7 @@ struct MessageReader {
     /// Takes the next bytes and gives each message that they complete, compressed as it came.
     mutating func take(
         _ bytes: UnsafeRawBufferPointer, _ found: (_ message: [UInt8], _ encoding: MessageEncoding) -> Void
-    ) throws(Fault) {
+    ) throws(Failure) {
         var rest = bytes[...]
         while true {
             while prefixCount < Self.prefixBytes {
@@ -51,7 +51,7 @@ struct MessageReader {
         }
     }
 
-    private mutating func begin() throws(Fault) {
+    private mutating func begin() throws(Failure) {
         let flag = UInt8(truncatingIfNeeded: prefix >> 32)
         guard flag <= 1 else { throw .unknownFlag(flag) }
         guard flag == 0 || encoding != .identity else { throw .compressed }
@@ -80,7 +80,7 @@ enum MessageEncoding: String, CaseIterable, Sendable {
 
 /// Messages that gzip has made smaller.
 enum GzipMessage {
-    enum Fault: Error, Hashable {
+    enum Failure: Error, Hashable {
         /// The message itself has more bytes than allowed.
         case tooLarge(max: Int)
         /// The reason is zlib's.
@@ -90,7 +90,7 @@ enum GzipMessage {
     private static let pieceBytes = 64 << 10
 
     /// The message as it was; memory is taken as it grows, so that a few bytes cannot ask for gigabytes.
-    static func inflated(_ bytes: [UInt8], bytesMax: Int) throws(Fault) -> [UInt8] {
+    static func inflated(_ bytes: [UInt8], bytesMax: Int) throws(Failure) -> [UInt8] {
         // zlib remembers where it lies.
         let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
         stream.initialize(to: z_stream())

@@ -10,12 +10,12 @@ struct FloodGuard {
     static let resetsMax = 1_000.0
     static let resetsPerSecond = 100.0
 
-    private var idleFrames: Allowance
-    private var resets: Allowance
+    private var idleFrames: FrameBudget
+    private var resets: FrameBudget
 
     init(now: ContinuousClock.Instant) {
-        idleFrames = Allowance(max: Self.idleFramesMax, perSecond: Self.idleFramesPerSecond, now: now)
-        resets = Allowance(max: Self.resetsMax, perSecond: Self.resetsPerSecond, now: now)
+        idleFrames = FrameBudget(max: Self.idleFramesMax, perSecond: Self.idleFramesPerSecond, now: now)
+        resets = FrameBudget(max: Self.resetsMax, perSecond: Self.resetsPerSecond, now: now)
     }
 
     /// A frame with content came or went.
@@ -32,7 +32,7 @@ struct FloodGuard {
 }
 
 /// A number of things that may be done at once, which grows again with time.
-struct Allowance {
+struct FrameBudget {
     private let max: Double
     private let perSecond: Double
     private var left: Double

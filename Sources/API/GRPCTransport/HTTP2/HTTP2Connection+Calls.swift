@@ -20,12 +20,12 @@ extension HTTP2Connection {
     }
 
     /// Begins a server's answer.
-    func answer(_ state: CallState, _ fields: [HeaderField]) {
+    func respond(_ state: CallState, _ fields: [HeaderField]) {
         locked {
             guard !state.isClosed, !state.isFinished, !state.hasHead else { return }
             mayHaveOutput = true
             state.hasHead = true
-            session?.answer(state.id, fields, hasBody: true)
+            session?.respond(state.id, fields, hasBody: true)
         }
     }
 
@@ -72,14 +72,14 @@ extension HTTP2Connection {
             } else {
                 state.hasHead = true
                 mayHaveOutput = true
-                session?.answer(state.id, ResponseHead.onlyTrailers(status, metadata), hasBody: false)
+                session?.respond(state.id, ResponseHead.onlyTrailers(status, metadata), hasBody: false)
             }
         }
     }
 
     func feed(_ state: CallState) {
-        guard state.isStarved else { return }
-        state.isStarved = false
+        guard state.isDeferred else { return }
+        state.isDeferred = false
         mayHaveOutput = true
         session?.resume(state.id)
     }
@@ -114,7 +114,7 @@ extension HTTP2Connection {
             case .failed(let error): throw error
             case .nothingYet:
                 // Bytes that arrived since `take` may have used up the window: the next `take` opens it.
-                await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil && state.windowDebt == 0 }
+                await wait(on: state, \.readers) { state.received.isEmpty && state.end == nil && state.unacknowledgedBytes == 0 }
             }
         }
     }
@@ -136,7 +136,7 @@ extension HTTP2Connection {
     /// A compressed message as it was: made only for its reader, so that what waits stays as small as it came.
     private func inflated(_ message: [UInt8], on state: CallState) throws(RPCError) -> [UInt8] {
         let failure: RPCError
-        do throws(GzipMessage.Fault) {
+        do throws(GzipMessage.Failure) {
             return try GzipMessage.inflated(message, bytesMax: state.messageBytesMax)
         } catch {
             failure =
@@ -161,14 +161,14 @@ extension HTTP2Connection {
         switch taken {
         case .part(.message(let message, _)): wasRead(message.count + MessageReader.prefixBytes, on: state)
         // A reader that waits wants the rest of a message that may be larger than the window.
-        case .nothingYet: openWindow(of: state, by: state.windowDebt)
+        case .nothingYet: openWindow(of: state, by: state.unacknowledgedBytes)
         default: break
         }
         return taken
     }
 
     private func wasRead(_ bytes: Int, on state: CallState) {
-        openWindow(of: state, by: min(bytes, state.windowDebt))
+        openWindow(of: state, by: min(bytes, state.unacknowledgedBytes))
         guard !state.isClosed else { return }  // Already taken off.
         state.unreadBytes -= bytes
         unreadBytes -= bytes
@@ -177,7 +177,7 @@ extension HTTP2Connection {
 
     func openWindow(of state: CallState, by bytes: Int) {
         guard bytes > 0 else { return }
-        state.windowDebt -= bytes
+        state.unacknowledgedBytes -= bytes
         guard !state.isClosed else { return }
         mayHaveOutput = true
         session?.openWindow(of: state.id, by: bytes)
@@ -186,10 +186,10 @@ extension HTTP2Connection {
     /// The connection's window does not wait for the readers of one stream, or a slow one would stop all others; only all of
     /// them together can.
     func openWindow() {
-        guard windowDebt > 0, unreadBytes <= limits.unreadBytesMax else { return }
+        guard unacknowledgedBytes > 0, unreadBytes <= limits.unreadBytesMax else { return }
         mayHaveOutput = true
-        session?.openWindow(by: windowDebt)
-        windowDebt = 0
+        session?.openWindow(by: unacknowledgedBytes)
+        unacknowledgedBytes = 0
     }
 
     /// Has `action` called when the client cancels the call or goes away before it was answered.

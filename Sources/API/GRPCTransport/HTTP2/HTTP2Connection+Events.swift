@@ -7,14 +7,14 @@ extension HTTP2Connection: SessionEvents {
         if let state = states[stream] { return receivedMore(fields, on: state) }
         guard role == .server else { return }
         switch RequestHead.read(fields) {
-        case .refused(let answer): session?.answer(stream, answer, hasBody: false)
+        case .refused(let response): session?.respond(stream, response, hasBody: false)
         case .call(let method, let metadata, let encoding):
             let state = CallState(messageBytesMax: limits.messageBytesMax, encoding: encoding)
             state.id = stream
             state.received.append(.head(metadata))
             states[stream] = state
             let call = IncomingCall(method: method, state: state, connection: self)
-            afterwards.append { [arriving] in arriving.yield(call) }
+            deferredActions.append { [arriving] in arriving.yield(call) }
         }
     }
 
@@ -40,17 +40,17 @@ extension HTTP2Connection: SessionEvents {
     }
 
     func received(_ bytes: UnsafeRawBufferPointer, on stream: Int32) {
-        windowDebt += bytes.count
+        unacknowledgedBytes += bytes.count
         defer { openWindow() }
         guard let state = states[stream], state.end == nil else {
             // Nobody reads it.
             session?.openWindow(of: stream, by: bytes.count)
             return
         }
-        state.windowDebt += bytes.count
+        state.unacknowledgedBytes += bytes.count
         state.unreadBytes += bytes.count
         unreadBytes += bytes.count
-        do throws(MessageReader.Fault) {
+        do throws(MessageReader.Failure) {
             try state.reader.take(bytes) { state.received.append(.message($0, $1)) }
         } catch {
             let (code, message): (RPCError.Code, String) =
@@ -65,7 +65,7 @@ extension HTTP2Connection: SessionEvents {
         }
         guard !state.readers.isEmpty else { return }
         if state.received.isEmpty {
-            openWindow(of: state, by: state.windowDebt)
+            openWindow(of: state, by: state.unacknowledgedBytes)
         } else {
             wake(&state.readers)
         }
@@ -82,7 +82,7 @@ extension HTTP2Connection: SessionEvents {
             } else {
                 state.hasHead = true
                 state.isFinished = true
-                session?.answer(state.id, ResponseHead.onlyTrailers(status), hasBody: false)
+                session?.respond(state.id, ResponseHead.onlyTrailers(status), hasBody: false)
             }
         } else {
             states[state.id] = nil
@@ -129,7 +129,7 @@ extension HTTP2Connection: SessionEvents {
         return RPCError(code: meaning, message: "the other side ended the call: \(name)")
     }
 
-    func probeAnswered() {
+    func pingAcknowledged() {
         guard phase == .announced else { return }
         phase = .draining
         session?.refuseStreams()
@@ -149,7 +149,7 @@ extension HTTP2Connection: SessionEvents {
             return .last(count, trailers: state.trailers)
         }
         if count > 0 { return .some(count) }
-        state.isStarved = true
+        state.isDeferred = true
         return .later
     }
 }

@@ -18,12 +18,12 @@ final class HTTP2Connection: @unchecked Sendable {
     var caller: String?
     var states: [Int32: CallState] = [:]
     /// What is to be done once the lock is free.
-    var afterwards: [@Sendable () -> Void] = []
+    var deferredActions: [@Sendable () -> Void] = []
     /// Tasks that go on once the lock is free.
-    private var awoken: [CheckedContinuation<Void, Never>] = []
+    private var readyWaiters: [CheckedContinuation<Void, Never>] = []
 
     /// Whether the peer has said anything.
-    var hasHeard: Bool { receivedBytes > 0 }
+    var hasReceivedBytes: Bool { receivedBytes > 0 }
     /// The bytes of HTTP/2 that the peer has sent.
     var receivedBytes: Int { locked { byteCount } }
 
@@ -33,7 +33,7 @@ final class HTTP2Connection: @unchecked Sendable {
     var mayHaveOutput = true
     /// Bytes of all streams that wait for readers, and those for which the connection's window was not opened again.
     var unreadBytes = 0
-    var windowDebt = 0
+    var unacknowledgedBytes = 0
 
     /// Why the connection takes no calls any more.
     var closing: RPCError?
@@ -46,7 +46,7 @@ final class HTTP2Connection: @unchecked Sendable {
         /// No new streams; over when the last one has ended.
         case draining
         /// Over when what is to be sent has been sent.
-        case parting
+        case flushing
         case closed
     }
 
@@ -63,9 +63,9 @@ final class HTTP2Connection: @unchecked Sendable {
         lock.lock()
         defer {
             if mayHaveOutput { wake(&senders) }
-            let (due, ready) = (afterwards, awoken)
-            if !due.isEmpty { afterwards = [] }
-            if !ready.isEmpty { awoken = [] }
+            let (due, ready) = (deferredActions, readyWaiters)
+            if !due.isEmpty { deferredActions = [] }
+            if !ready.isEmpty { readyWaiters = [] }
             lock.unlock()
             for continuation in ready { continuation.resume() }
             for action in due { action() }
@@ -76,7 +76,7 @@ final class HTTP2Connection: @unchecked Sendable {
     /// Lets all tasks of a list go on, once the lock is free.
     func wake(_ list: inout WaitList) {
         guard !list.isEmpty else { return }
-        awoken += list.takeAll()
+        readyWaiters += list.takeAll()
     }
 
     // MARK: Bytes
@@ -89,8 +89,8 @@ final class HTTP2Connection: @unchecked Sendable {
             guard phase != .closed, let session else { return false }
             mayHaveOutput = true
             byteCount += bytes.count
-            guard let reason = session.receive(bytes) else { return phase != .parting }
-            part(RPCError(code: .unavailable, message: "the connection ended: \(reason)"))
+            guard let reason = session.receive(bytes) else { return phase != .flushing }
+            beginFlushing(RPCError(code: .unavailable, message: "the connection ended: \(reason)"))
             return false
         }
     }
@@ -107,16 +107,16 @@ final class HTTP2Connection: @unchecked Sendable {
 
     private func takeOutput() -> ([UInt8]?, isOver: Bool) {
         guard phase != .closed, let session else { return (nil, true) }
-        if phase == .draining, states.isEmpty { phase = .parting }
+        if phase == .draining, states.isEmpty { phase = .flushing }
         mayHaveOutput = false
         let bytes = session.output()
         // There may be more than fits into one write.
         if bytes.count >= HTTP2Limits.writeBytes { mayHaveOutput = true }
         guard bytes.isEmpty else { return (bytes, false) }
-        if phase == .draining, states.isEmpty { phase = .parting }
+        if phase == .draining, states.isEmpty { phase = .flushing }
         // What the library itself could not accept, it has answered by now.
-        if session.isOver { part(RPCError(code: .unavailable, message: "the connection ended: \(HTTP2Session.over)")) }
-        return (nil, phase == .parting)
+        if session.isOver { beginFlushing(RPCError(code: .unavailable, message: "the connection ended: \(HTTP2Session.over)")) }
+        return (nil, phase == .flushing)
     }
 
     /// Suspends while `mustWait` holds, until somebody wakes the list or the task is cancelled.
@@ -179,7 +179,7 @@ final class HTTP2Connection: @unchecked Sendable {
             }
             if role == .server {
                 phase = .announced
-                session?.announceEnd()
+                session?.announceShutdown()
             } else {
                 phase = .draining
                 if states.isEmpty { session?.refuseStreams() }
@@ -188,9 +188,9 @@ final class HTTP2Connection: @unchecked Sendable {
     }
 
     /// All calls fail; what the session still says is sent.
-    private func part(_ error: RPCError) {
-        guard phase != .parting else { return }
-        phase = .parting
+    private func beginFlushing(_ error: RPCError) {
+        guard phase != .flushing else { return }
+        phase = .flushing
         fail(error)
     }
 
@@ -198,7 +198,7 @@ final class HTTP2Connection: @unchecked Sendable {
         closing = error
         for state in states.values { ended(state, .failure(error)) }
         states = [:]
-        afterwards.append { [arriving] in arriving.finish() }
+        deferredActions.append { [arriving] in arriving.finish() }
     }
 
     /// A call is over, in both directions.
@@ -213,7 +213,7 @@ final class HTTP2Connection: @unchecked Sendable {
         wake(&state.writers)
         if case .failure = end {
             state.isCancelled = true
-            if let action = state.onCancel { afterwards.append(action) }
+            if let action = state.onCancel { deferredActions.append(action) }
         }
         state.onCancel = nil
     }

@@ -17,7 +17,7 @@ package struct HTTP2Limits: Sendable {
     /// Bytes that may wait to be sent on one stream before its writer has to wait.
     package var unsentBytesMax = 256 << 10
     /// How long a handler whose client is gone may take to end by itself before its task is cancelled.
-    package var cancellationGrace = Duration.seconds(2)
+    package var cancellationGracePeriod = Duration.seconds(2)
 
     /// Connections of a listener that have not finished their TLS handshake or, without TLS, have not made a call yet.
     package var pendingConnectionsMax = DescriptorLimit.share(256, atMostOneIn: 16)

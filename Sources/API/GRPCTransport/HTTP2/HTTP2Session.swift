@@ -10,7 +10,7 @@ protocol SessionEvents: AnyObject {
     /// The stream is over; `code` is why, 0 if all is well.
     func closed(_ stream: Int32, code: UInt32)
     /// The peer has answered the PING of `probe`.
-    func probeAnswered()
+    func pingAcknowledged()
     /// The peer takes no new streams.
     func receivedGoAway()
     /// Fills `room` with what waits to be sent.
@@ -46,7 +46,7 @@ final class HTTP2Session {
     private let role: Role
     private let limits: HTTP2Limits
     private unowned let events: any SessionEvents
-    private var guardian: FloodGuard
+    private var floodGuard: FloodGuard
     private var now: ContinuousClock.Instant
     private var isFlooded = false
 
@@ -59,7 +59,7 @@ final class HTTP2Session {
         self.limits = limits
         self.events = events
         now = .now
-        guardian = FloodGuard(now: now)
+        floodGuard = FloodGuard(now: now)
         var callbacks: OpaquePointer?
         var option: OpaquePointer?
         nghttp2_session_callbacks_new(&callbacks)
@@ -148,7 +148,7 @@ final class HTTP2Session {
     }
 
     /// Answers a request: with headers alone, or with headers and what `fill` gives.
-    func answer(_ stream: Int32, _ fields: [HeaderField], hasBody: Bool) {
+    func respond(_ stream: Int32, _ fields: [HeaderField], hasBody: Bool) {
         var source = Self.source
         _ = Self.withFields(fields) { list, count in
             hasBody
@@ -177,7 +177,7 @@ final class HTTP2Session {
     // MARK: The end
 
     /// Says that the connection will end, and asks for a sign that the peer has read it.
-    func announceEnd() {
+    func announceShutdown() {
         nghttp2_submit_shutdown_notice(session)
         nghttp2_submit_ping(session, UInt8(NGHTTP2_FLAG_NONE.rawValue), nil)
     }
@@ -241,8 +241,8 @@ extension HTTP2Session {
         let hasContent =
             head.type == NGHTTP2_HEADERS.rawValue || head.type == NGHTTP2_DATA.rawValue && head.length > 0
         if hasContent {
-            guardian.usefulFrame()
-        } else if !guardian.idleFrame(now: now) {
+            floodGuard.usefulFrame()
+        } else if !floodGuard.idleFrame(now: now) {
             isFlooded = true
         }
         return !isFlooded
@@ -268,7 +268,7 @@ extension HTTP2Session {
             if isLast { events.receivedEnd(of: head.stream_id) }
         case NGHTTP2_DATA.rawValue: if isLast { events.receivedEnd(of: head.stream_id) }
         case NGHTTP2_PING.rawValue:
-            if UInt32(head.flags) & NGHTTP2_FLAG_ACK.rawValue != 0 { events.probeAnswered() }
+            if UInt32(head.flags) & NGHTTP2_FLAG_ACK.rawValue != 0 { events.pingAcknowledged() }
         case NGHTTP2_GOAWAY.rawValue: events.receivedGoAway()
         default: break
         }
@@ -277,7 +277,7 @@ extension HTTP2Session {
     func dataReceived(_ bytes: UnsafeRawBufferPointer, on stream: Int32) { events.received(bytes, on: stream) }
 
     func frameSent(_ head: nghttp2_frame_hd) {
-        if head.type == NGHTTP2_DATA.rawValue || head.type == NGHTTP2_HEADERS.rawValue { guardian.usefulFrame() }
+        if head.type == NGHTTP2_DATA.rawValue || head.type == NGHTTP2_HEADERS.rawValue { floodGuard.usefulFrame() }
         // An answer that ends before its request does: the client is told to stop sending (RFC 9113, section 8.1).
         guard role == .server, UInt32(head.flags) & NGHTTP2_FLAG_END_STREAM.rawValue != 0,
             nghttp2_session_get_stream_remote_close(session, head.stream_id) == 0
@@ -290,8 +290,8 @@ extension HTTP2Session {
     /// Counts the end of a client's call.
     func callEnded(wasAnswered: Bool) {
         if wasAnswered {
-            guardian.callAnswered()
-        } else if !guardian.unansweredReset(now: now) {
+            floodGuard.callAnswered()
+        } else if !floodGuard.unansweredReset(now: now) {
             isFlooded = true
         }
     }

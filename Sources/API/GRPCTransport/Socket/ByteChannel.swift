@@ -33,13 +33,13 @@ extension HTTP2Connection {
                             break
                         }
                     }
-                } catch { failure.note(error) }
+                } catch { failure.record(error) }
                 return .reading
             }
             group.addTask {
                 do {
                     while let bytes = await self.nextOutput() { try await channel.write(bytes) }
-                } catch { failure.note(error) }
+                } catch { failure.record(error) }
                 return .writing
             }
             if role == .server {
@@ -49,7 +49,7 @@ extension HTTP2Connection {
                 }
             }
             while let finished = await group.next() {
-                if case .watching = finished, hasHeard { continue }
+                if case .watching = finished, hasReceivedBytes { continue }
                 break
             }
             group.cancelAll()
@@ -66,7 +66,7 @@ final class FirstFailure: Sendable {
 
     var text: String? { first.withLock { $0 } }
 
-    func note(_ error: any Error) {
+    func record(_ error: any Error) {
         guard !(error is CancellationError) else { return }
         first.withLock { if $0 == nil { $0 = "\(error)" } }
     }

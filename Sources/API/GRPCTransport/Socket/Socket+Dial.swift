@@ -6,27 +6,27 @@ extension Socket {
     /// How long an address may be silent before the next one of the same name is tried beside it (RFC 8305).
     private static let nextAddressDelay = Duration.milliseconds(250)
     /// How long to wait before a Unix socket whose queue is full is tried again.
-    private static let fullQueuePause = Duration.milliseconds(20)
+    private static let fullQueueBackoff = Duration.milliseconds(20)
 
     /// Connects to a Unix socket.
     ///
     /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`.
-    package static func connect(path: String, within limit: Duration, on watch: SocketWatch) async throws -> Socket {
-        try await withTimeLimit(limit, orThrow: timedOut) { try await connect(path: path, on: watch) }
+    package static func connect(path: String, within timeout: Duration, on poller: SocketPoller) async throws -> Socket {
+        try await withTimeLimit(timeout, orThrow: timedOut) { try await connect(path: path, on: poller) }
     }
 
     /// Connects to the first address of `host` that accepts.
     ///
     /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`, or a `NameError`.
     package static func connect(
-        host: String, port: UInt16, within limit: Duration, on watch: SocketWatch
+        host: String, port: UInt16, within timeout: Duration, on poller: SocketPoller
     ) async throws -> Socket {
-        try await withTimeLimit(limit, orThrow: timedOut) { try await connect(host: host, port: port, on: watch) }
+        try await withTimeLimit(timeout, orThrow: timedOut) { try await connect(host: host, port: port, on: poller) }
     }
 
     private static var timedOut: SocketError { SocketError("connect", number: ETIMEDOUT) }
 
-    private static func connect(path: String, on watch: SocketWatch) async throws -> Socket {
+    private static func connect(path: String, on poller: SocketPoller) async throws -> Socket {
         var address = sockaddr_un()
         address.sun_family = sa_family_t(AF_UNIX)
         guard path.utf8.count < MemoryLayout.size(ofValue: address.sun_path) else {
@@ -35,21 +35,21 @@ extension Socket {
         withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: path.utf8) }
         while true {
             do {
-                return try await withUnsafeBytes(of: address) { [UInt8]($0) }.connected(AF_UNIX, on: watch)
+                return try await withUnsafeBytes(of: address) { [UInt8]($0) }.connected(AF_UNIX, on: poller)
             } catch let error as SocketError where error.number == EAGAIN {
-                try await Task.sleep(for: fullQueuePause)
+                try await Task.sleep(for: fullQueueBackoff)
             }
         }
     }
 
-    private static func connect(host: String, port: UInt16, on watch: SocketWatch) async throws -> Socket {
+    private static func connect(host: String, port: UInt16, on poller: SocketPoller) async throws -> Socket {
         let addresses = try await addresses(of: host, port: port)
         return try await withThrowingTaskGroup(of: Result<Socket, any Error>.self) { group in
             for (index, address) in addresses.enumerated() {
                 group.addTask {
                     do {
                         try await Task.sleep(for: nextAddressDelay * index)
-                        return .success(try await address.bytes.connected(address.family, on: watch))
+                        return .success(try await address.bytes.connected(address.family, on: poller))
                     } catch { return .failure(error) }
                 }
             }
@@ -82,7 +82,7 @@ extension Socket {
         hints.ai_socktype = Int32(SOCK_STREAM.rawValue)
         var found: UnsafeMutablePointer<addrinfo>?
         let status = getaddrinfo(host, String(port), &hints, &found)
-        guard status == 0 else { throw NameError(reason: String(cString: gai_strerror(status))) }
+        guard status == 0 else { throw NameResolutionError(reason: String(cString: gai_strerror(status))) }
         defer { freeaddrinfo(found) }
         return sequence(first: found) { $0?.pointee.ai_next }.compactMap { info in
             guard let info = info?.pointee else { return nil }
@@ -93,7 +93,7 @@ extension Socket {
     }
 
     /// Has the kernel notice within two minutes that the machine at the other end is gone; for TCP.
-    func noticeLostPeers() {
+    func enableKeepalive() {
         for (level, option, value) in [
             (SOL_SOCKET, SO_KEEPALIVE, 1), (Int32(IPPROTO_TCP), TCP_KEEPIDLE, 60),
             (Int32(IPPROTO_TCP), TCP_KEEPINTVL, 15),
@@ -137,14 +137,14 @@ extension Socket {
 }
 
 /// A name that stands for no address, in the resolver's words.
-package struct NameError: Error, Hashable, Sendable, CustomStringConvertible {
+package struct NameResolutionError: Error, Hashable, Sendable, CustomStringConvertible {
     package let reason: String
     package var description: String { reason }
 }
 
 extension [UInt8] {
     /// Connects to the address whose kernel form the bytes are.
-    fileprivate func connected(_ family: Int32, on watch: SocketWatch) async throws -> Socket {
+    fileprivate func connected(_ family: Int32, on poller: SocketPoller) async throws -> Socket {
         let descriptor = socket(
             family, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue | SOCK_NONBLOCK.rawValue), 0)
         guard descriptor >= 0 else { throw SocketError("socket") }
@@ -158,14 +158,14 @@ extension [UInt8] {
             close(descriptor)
             throw SocketError("connect", number: number)
         }
-        let socket = try Socket(descriptor, on: watch)
+        let socket = try Socket(descriptor, on: poller)
         do {
             if status != 0 { try await socket.connected() }
         } catch {
             socket.close()
             throw error
         }
-        socket.noticeLostPeers()
+        socket.enableKeepalive()
         return socket
     }
 }

@@ -22,25 +22,25 @@ package final class Socket: ByteChannel {
     }
 
     let descriptor: Int32
-    private let watch: SocketWatch
+    private let poller: SocketPoller
     private let isShared: Bool
     private let state = Mutex(State())
 
     /// Takes over a descriptor; it is closed also if this throws.
     ///
     /// A socket that `isShared` with another process goes on working there after `close`.
-    package init(_ descriptor: Int32, on watch: SocketWatch, isShared: Bool = false) throws(SocketError) {
+    package init(_ descriptor: Int32, on poller: SocketPoller, isShared: Bool = false) throws(SocketError) {
         self.descriptor = descriptor
-        self.watch = watch
+        self.poller = poller
         self.isShared = isShared
         let flags = fcntl(descriptor, F_GETFL)
         guard flags >= 0, fcntl(descriptor, F_SETFL, flags | O_NONBLOCK) == 0 else { throw SocketError("fcntl") }
-        let id = try watch.table.add(self)
+        let id = try poller.table.add(self)
         state.withLock { $0.id = id }
     }
 
     deinit {
-        if let id = state.withLock({ $0.id }) { watch.table.remove(id, descriptor) }
+        if let id = state.withLock({ $0.id }) { poller.table.remove(id, descriptor) }
         _ = Glibc.close(descriptor)
     }
 
@@ -52,7 +52,7 @@ package final class Socket: ByteChannel {
             return (state.id.take(), [state.reading.waiting.take(), state.writing.waiting.take()])
         }
         if !isShared { shutdown(descriptor, Int32(SHUT_RDWR)) }
-        if let id { watch.table.remove(id, descriptor) }
+        if let id { poller.table.remove(id, descriptor) }
         for continuation in waiting { continuation?.resume() }
     }
 
@@ -141,14 +141,14 @@ package final class Socket: ByteChannel {
     func changed(canRead: Bool, canWrite: Bool) {
         let waiting = state.withLock { state in
             [
-                canRead ? Self.note(&state.reading) : nil,
-                canWrite ? Self.note(&state.writing) : nil,
+                canRead ? Self.record(&state.reading) : nil,
+                canWrite ? Self.record(&state.writing) : nil,
             ]
         }
         for continuation in waiting { continuation?.resume() }
     }
 
-    private static func note(_ direction: inout Direction) -> CheckedContinuation<Void, Never>? {
+    private static func record(_ direction: inout Direction) -> CheckedContinuation<Void, Never>? {
         guard let waiting = direction.waiting.take() else {
             direction.hasChanged = true
             return nil

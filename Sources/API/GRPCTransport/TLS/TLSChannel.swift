@@ -16,7 +16,7 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
 
     /// Nothing is sent yet; `name` is the DNS name or address in the server's certificate, nil on the server's side.
     init(_ lower: Lower, _ context: TLSContext, name: String?) {
-        guard let ssl = SSL_new(context.pointer) else { preconditionFailure("SSL_new: \(TLSFault.text)") }
+        guard let ssl = SSL_new(context.pointer) else { preconditionFailure("SSL_new: \(OpenSSLError.text)") }
         self.lower = lower
         self.context = context
         self.ssl = ssl
@@ -38,7 +38,7 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
     deinit { SSL_free(ssl) }
 
     /// Agrees on keys and checks certificates.
-    func shakeHands() async throws {
+    func performHandshake() async throws {
         while true {
             let (status, output) = locked { (outcome(of: SSL_do_handshake(ssl)), takeOutput()) }
             // An alert tells the other side why it fails.
@@ -130,7 +130,7 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
         case SSL_ERROR_ZERO_RETURN: return .end
         default:
             let verification = SSL_get_verify_result(ssl)
-            let reason = TLSFault.text
+            let reason = OpenSSLError.text
             guard verification != Int(X509_V_OK), let text = X509_verify_cert_error_string(verification) else {
                 return .failed(TLSError(reason: reason))
             }

@@ -47,7 +47,7 @@ package final class TLSContext: @unchecked Sendable {
 
     private init(_ files: Files, isServer: Bool) throws(FileError) {
         guard let context = SSL_CTX_new(isServer ? TLS_server_method() : TLS_client_method()) else {
-            preconditionFailure("SSL_CTX_new: \(TLSFault.text)")  // Out of memory.
+            preconditionFailure("SSL_CTX_new: \(OpenSSLError.text)")  // Out of memory.
         }
         pointer = context
         self.isServer = isServer
@@ -121,12 +121,12 @@ package final class TLSContext: @unchecked Sendable {
             throw FileError(part: part, path: path, reason: String(cString: strerror(errno)).lowercased())
         }
         ERR_clear_error()
-        guard load() == 1 else { throw FileError(part: part, path: path, reason: TLSFault.text) }
+        guard load() == 1 else { throw FileError(part: part, path: path, reason: OpenSSLError.text) }
     }
 }
 
 /// What OpenSSL says about its last failure on this thread.
-enum TLSFault {
+enum OpenSSLError {
     static var text: String {
         let code = ERR_peek_last_error()
         ERR_clear_error()

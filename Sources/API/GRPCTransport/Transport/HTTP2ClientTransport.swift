@@ -40,7 +40,7 @@ package final class HTTP2ClientTransport: ClientTransport {
         guard let tls else { return await connection.run(over: socket) }
         let channel = TLSChannel(socket, tls, name: authority)
         do {
-            try await channel.shakeHands()
+            try await channel.performHandshake()
         } catch {
             return connection.close(RPCError(code: .unavailable, message: "\(error)"))
         }

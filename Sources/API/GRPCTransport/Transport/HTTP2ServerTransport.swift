@@ -28,10 +28,10 @@ package final class HTTP2ServerTransport: ServerTransport {
     }
 
     /// How long to wait for free descriptors before the next connection is accepted.
-    private static let scarcityPause = Duration.milliseconds(100)
+    private static let acceptBackoff = Duration.milliseconds(100)
 
     private let source: Source
-    private let watch: SocketWatch?
+    private let poller: SocketPoller?
     private let limits: HTTP2Limits
     private let observer: Observer
     private let table: ConnectionTable
@@ -50,9 +50,9 @@ package final class HTTP2ServerTransport: ServerTransport {
         listening descriptor: Int32, isShared: Bool = false, tls: TLSProvider?, limits: HTTP2Limits = HTTP2Limits(),
         observer: @escaping Observer = { _, _, _ in }
     ) throws(SocketError) {
-        let watch = try SocketWatch()
-        self.watch = watch
-        source = .listener(try Socket(descriptor, on: watch, isShared: isShared), tls)
+        let poller = try SocketPoller()
+        self.poller = poller
+        source = .listener(try Socket(descriptor, on: poller, isShared: isShared), tls)
         self.limits = limits
         self.observer = observer
         table = ConnectionTable(limits, observer: observer)
@@ -61,7 +61,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     /// Serves the one client at the other end of a tunnel.
     package init(_ tunnel: HTTP2Tunnel) {
         source = .tunnel(tunnel)
-        watch = nil
+        poller = nil
         limits = tunnel.connection.limits
         observer = { _, _, _ in }
         table = ConnectionTable(tunnel.connection.limits) { _, _, _ in }
@@ -79,7 +79,7 @@ package final class HTTP2ServerTransport: ServerTransport {
             defer { socket.close() }
             try await withThrowingDiscardingTaskGroup { group in
                 while let descriptor = try await accept(socket) {
-                    guard let watch, let client = try? Socket(descriptor, on: watch) else { continue }
+                    guard let poller, let client = try? Socket(descriptor, on: poller) else { continue }
                     let entry = table.add(client)
                     group.addTask { await self.serve(client, entry, tls, streamHandler) }
                     // An evicted connection keeps its descriptor until its task has ended.
@@ -108,16 +108,16 @@ package final class HTTP2ServerTransport: ServerTransport {
         while true {
             do {
                 return try await socket.accept()
-            } catch let error as SocketError where Self.isScarcity(error.number) {
+            } catch let error as SocketError where Self.isTransientAcceptError(error.number) {
                 // Clients wait in the kernel's queue until others have left.
                 observer("cannot accept a connection", "-", error.reason)
                 table.evictPending()
-                try await Task.sleep(for: Self.scarcityPause)
+                try await Task.sleep(for: Self.acceptBackoff)
             }
         }
     }
 
-    private static func isScarcity(_ number: Int32) -> Bool {
+    private static func isTransientAcceptError(_ number: Int32) -> Bool {
         [EMFILE, ENFILE, ENOBUFS, ENOMEM, EPERM, EPROTO, ENETDOWN, EHOSTUNREACH, ENETUNREACH].contains(number)
     }
 
@@ -128,10 +128,10 @@ package final class HTTP2ServerTransport: ServerTransport {
             socket.close()
             table.remove(entry)
         }
-        socket.noticeLostPeers()
+        socket.enableKeepalive()
         let peer = socket.peerName
         let channel = tls.map { TLSChannel(socket, $0(), name: nil) }
-        if let channel { guard await shakeHands(channel, with: peer), table.establish(entry) else { return } }
+        if let channel { guard await performHandshake(channel, with: peer), table.establish(entry) else { return } }
         let connection = HTTP2Connection(.server, limits: limits)
         let caller = channel?.peerCommonName.map { "CN=\($0),\(peer)" } ?? socket.peerProcess
         connection.locked { connection.caller = caller }
@@ -152,10 +152,10 @@ package final class HTTP2ServerTransport: ServerTransport {
         }
     }
 
-    private func shakeHands(_ channel: TLSChannel<Socket>, with client: String) async -> Bool {
+    private func performHandshake(_ channel: TLSChannel<Socket>, with client: String) async -> Bool {
         do {
             try await withTimeLimit(HTTP2Limits.openingPatience, orThrow: TLSError(reason: "timeout")) {
-                try await channel.shakeHands()
+                try await channel.performHandshake()
             }
             return true
         } catch {

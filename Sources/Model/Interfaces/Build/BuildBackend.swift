@@ -59,7 +59,7 @@ package protocol BuildHandle: AnyObject, Sendable {
     /// The provenance of each platform's tree, for the build's record; keyed by platform id, empty for a single tree.
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
     /// The build and its steps in the lines of `LiveCluster`, for its record; nil when the live page does not show it.
-    var storyText: [UInt8]? { get }
+    var timeline: [UInt8]? { get }
     /// What counted for the keys of its steps, once, after its end; nil when that is nothing or too much.
     func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
 }
@@ -99,7 +99,7 @@ package struct BuildRequest: Sendable {
     package var inputs: [String: Pb_Definition] = [:]
     package var exporters: [ExporterRequest] = []
     /// Whether the session is asked for more exporters, and told what came of all.
-    package var asksSessionForExporters = false
+    package var usesSessionExporter = false
     /// Rules for all sources of the build.
     package var sourcePolicies: [SourcePolicy] = []
     /// The session whose client decides about each source; empty for none.
@@ -318,7 +318,7 @@ package struct WorkerDescription: Sendable {
     /// What steps may ask for by name.
     package var devices: [Device] = []
     /// What it removes by itself, in the order in which it does.
-    package var collectionPolicies: [GCPolicy] = []
+    package var gcPolicies: [GCPolicy] = []
 
     /// A device of the Container Device Interface.
     package struct Device: Sendable, Hashable {

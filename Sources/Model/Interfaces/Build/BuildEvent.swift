@@ -4,7 +4,7 @@ package import OCI
 /// What clients are shown of a build; each value replaces what was said before about the same thing.
 package enum BuildEvent: Sendable {
     case vertex(VertexProgress)
-    case status(StatusProgress)
+    case status(VertexStatus)
     case log(VertexLog)
     case warning(BuildWarning)
 }
@@ -32,7 +32,7 @@ package struct VertexProgress: Sendable, Hashable {
 }
 
 /// Progress of one thing inside a vertex, such as a blob that is pulled.
-package struct StatusProgress: Sendable, Hashable {
+package struct VertexStatus: Sendable, Hashable {
     /// The text that clients show; unique in its vertex.
     package var id: String
     package var vertex: Digest

@@ -8,7 +8,7 @@ package struct ClientTraits: Sendable, Hashable {
     /// It knows another node, at which it goes on if this one dies.
     package var hasOtherNodes = false
     /// The build has had another home.
-    package var hasMoved = false
+    package var hasFailedOver = false
     /// Its user learns the result only from the build's record.
     package var isDetached = false
     /// How long the build has run at earlier coordinators.
@@ -20,7 +20,7 @@ package struct ClientTraits: Sendable, Hashable {
     package init(words: [String] = []) {
         keepsReference = words.contains("keeps-reference")
         hasOtherNodes = words.contains("has-other-nodes")
-        hasMoved = words.contains("has-moved")
+        hasFailedOver = words.contains("has-moved")
         isDetached = words.contains("detached")
         func values(_ prefix: String) -> [Substring] {
             words.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }

@@ -6,22 +6,22 @@ internal import Synchronization
 /// connection stays welcome while it has a build, and for a moment after its last one.
 package final class AdmissionGate: Sendable {
     /// A client begins its next build, or reads the record of its last one, within this time.
-    package static let linger = Duration.seconds(5)
+    package static let lingerTimeout = Duration.seconds(5)
 
-    private struct Guest {
+    private struct Client {
         var isConnected: @Sendable () -> Bool
         var builds = 0
         var lastSeen: ContinuousClock.Instant
 
-        func isAtWork(at now: ContinuousClock.Instant) -> Bool {
-            builds > 0 || (now - lastSeen < AdmissionGate.linger && isConnected())
+        func isActive(at now: ContinuousClock.Instant) -> Bool {
+            builds > 0 || (now - lastSeen < AdmissionGate.lingerTimeout && isConnected())
         }
     }
 
     private struct State {
         var refusal: String?
-        var sendsBuildsOn = false
-        var guests: [ObjectIdentifier: Guest] = [:]
+        var migratesBuilds = false
+        var clients: [ObjectIdentifier: Client] = [:]
     }
 
     private let state = Mutex(State())
@@ -35,20 +35,20 @@ package final class AdmissionGate: Sendable {
         set {
             state.withLock {
                 $0.refusal = newValue
-                if newValue == nil { $0.sendsBuildsOn = false }
+                if newValue == nil { $0.migratesBuilds = false }
             }
         }
     }
 
     /// Whether clients that can are to take their builds to another node; ends when the door opens.
-    package var sendsBuildsOn: Bool {
-        get { state.withLock { $0.sendsBuildsOn } }
-        set { state.withLock { $0.sendsBuildsOn = newValue && $0.refusal != nil } }
+    package var migratesBuilds: Bool {
+        get { state.withLock { $0.migratesBuilds } }
+        set { state.withLock { $0.migratesBuilds = newValue && $0.refusal != nil } }
     }
 
     /// Connections that have a build, or may be about to begin one.
-    package func clientsAtWork(at now: ContinuousClock.Instant) -> Int {
-        state.withLock { $0.guests.values.count { $0.isAtWork(at: now) } }
+    package func activeClients(at now: ContinuousClock.Instant) -> Int {
+        state.withLock { $0.clients.values.count { $0.isActive(at: now) } }
     }
 
     /// Lets a call of a connection in and returns nil, or returns the refusal.
@@ -60,13 +60,13 @@ package final class AdmissionGate: Sendable {
         isConnected: @escaping @Sendable () -> Bool
     ) -> String? {
         state.withLock { state in
-            state.guests = state.guests.filter { $0.value.isAtWork(at: now) }
-            if let refusal = state.refusal, state.guests[connection] == nil { return refusal }
-            var guest = state.guests[connection] ?? Guest(isConnected: isConnected, lastSeen: now)
+            state.clients = state.clients.filter { $0.value.isActive(at: now) }
+            if let refusal = state.refusal, state.clients[connection] == nil { return refusal }
+            var client = state.clients[connection] ?? Client(isConnected: isConnected, lastSeen: now)
             // A monitor that asks again and again must not hold a draining node.
-            if state.refusal == nil { guest.lastSeen = now }
-            if isBuild { guest.builds += 1 }
-            state.guests[connection] = guest
+            if state.refusal == nil { client.lastSeen = now }
+            if isBuild { client.builds += 1 }
+            state.clients[connection] = client
             return nil
         }
     }
@@ -74,8 +74,8 @@ package final class AdmissionGate: Sendable {
     /// Notes the end of a build that `admit` has let in.
     package func buildEnded(of connection: ObjectIdentifier, at now: ContinuousClock.Instant) {
         state.withLock { state in
-            state.guests[connection]?.builds -= 1
-            state.guests[connection]?.lastSeen = now
+            state.clients[connection]?.builds -= 1
+            state.clients[connection]?.lastSeen = now
         }
     }
 }

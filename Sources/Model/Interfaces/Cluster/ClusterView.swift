@@ -29,7 +29,7 @@ package protocol ClusterView: Sendable {
     /// Throws when no member has one of the names, and what `tell` throws; a node that fails is news.
     func usage(
         _ request: UsageRequest, at nodes: [String],
-        tell: @escaping @Sendable (_ node: String, UsageNews) async throws -> Void
+        tell: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws
 }
 
@@ -208,12 +208,12 @@ package struct BuildReport: Sendable, Hashable {
     package var coordinator: String
     package var vertices: [Vertex]
     /// What the export moved to the home node.
-    package var exportMoved = MovedBytes()
+    package var exportMoved = TransferredBytes()
     /// Names of the nodes that served bytes.
     package var servers: [PeerID: String] = [:]
 
     /// What all vertices and the export moved.
-    package var moved: MovedBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
+    package var moved: TransferredBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
 
     package init(reference: String, coordinator: String, vertices: [Vertex] = []) {
         self.reference = reference
@@ -229,7 +229,7 @@ package struct BuildReport: Sendable, Hashable {
         package var node: String
         package var outcome: Outcome
         package var seconds: Double = 0
-        package var moved = MovedBytes()
+        package var moved = TransferredBytes()
         package var candidates: [Candidate] = []
         /// Times that it was placed; more than 1 when an executor was lost.
         package var attempts = 1

@@ -67,7 +67,7 @@ package enum UsageRequest: Sendable, Hashable {
 }
 
 /// What one of the asked nodes says.
-package enum UsageNews: Sendable, Hashable {
+package enum UsageEvent: Sendable, Hashable {
     /// A thing that it keeps, or has just removed.
     case record(CacheUsage)
     /// It has told everything.

@@ -5,7 +5,7 @@ package struct GCPolicy: Sendable, Hashable {
     /// Expressions of which one must match; none means everything.
     package var filters: [String]
     /// Whether shared and internal things may go too.
-    package var takesAll: Bool
+    package var includesAll: Bool
     /// What was used within this time stays, in nanoseconds; 0 is no such time.
     package var keepDuration: Int64
     /// Nothing goes while everything together has no more bytes than this.
@@ -16,11 +16,11 @@ package struct GCPolicy: Sendable, Hashable {
     package var freeBytesMin: Int64
 
     package init(
-        filters: [String] = [], takesAll: Bool = false, keepDuration: Int64 = 0, reservedBytes: Int64 = 0,
+        filters: [String] = [], includesAll: Bool = false, keepDuration: Int64 = 0, reservedBytes: Int64 = 0,
         bytesMax: Int64 = 0, freeBytesMin: Int64 = 0
     ) {
         self.filters = filters
-        self.takesAll = takesAll
+        self.includesAll = includesAll
         self.keepDuration = keepDuration
         self.reservedBytes = reservedBytes
         self.bytesMax = bytesMax
@@ -30,7 +30,7 @@ package struct GCPolicy: Sendable, Hashable {
     /// Whether a disk with `free` bytes, on which everything together has `total`, is as it should be.
     ///
     /// A policy without any number of bytes is never content: all that matches goes.
-    package func isContent(total: Int64, free: Int64) -> Bool {
+    package func isSatisfied(total: Int64, free: Int64) -> Bool {
         let hasLimit = bytesMax > 0 || freeBytesMin > 0
         guard hasLimit || reservedBytes > 0 else { return false }
         if total <= reservedBytes { return true }

@@ -84,7 +84,7 @@ package protocol BuildHistory: Sendable {
     /// Keeps the record of a build that is over; other nodes get a copy of it later.
     func finish(_ entry: HistoryEntry) async throws
     /// The same, but waits a moment for that copy: the record then outlives this node.
-    func finishWithCopy(_ entry: HistoryEntry) async throws
+    func finishReplicated(_ entry: HistoryEntry) async throws
     /// Outlines of all builds that the live nodes know, one a reference, the oldest first, with the deleted ones.
     ///
     /// What comes from other nodes may be as old as `age`: listeners that look again and again share one answer.

@@ -5,14 +5,14 @@ package struct RecordedInputs: Sendable, Hashable {
         /// Whether the value of an option or a variable of that name is a secret.
         package let isSecret: @Sendable (_ name: String) -> Bool
         /// A text without the logins of its addresses.
-        package let withoutLogins: @Sendable (String) -> String
+        package let redactingCredentials: @Sendable (String) -> String
 
         /// Takes the rules that hold for the rest of the record.
         package init(
-            isSecret: @escaping @Sendable (String) -> Bool, withoutLogins: @escaping @Sendable (String) -> String
+            isSecret: @escaping @Sendable (String) -> Bool, redactingCredentials: @escaping @Sendable (String) -> String
         ) {
             self.isSecret = isSecret
-            self.withoutLogins = withoutLogins
+            self.redactingCredentials = redactingCredentials
         }
     }
 
@@ -25,11 +25,11 @@ package struct RecordedInputs: Sendable, Hashable {
     /// The content of the blob.
     package let bytes: [UInt8]
     /// Words by which like builds are found.
-    package let likeness: [String]
+    package let fingerprint: [String]
 
     /// Takes both as `StepInputs` encodes them.
-    package init(bytes: [UInt8], likeness: [String]) {
+    package init(bytes: [UInt8], fingerprint: [String]) {
         self.bytes = bytes
-        self.likeness = likeness
+        self.fingerprint = fingerprint
     }
 }

@@ -9,7 +9,7 @@ package struct DirectoryRequest: Sendable, Hashable {
     /// Paths whose symbolic links' targets are sent too; also an include list.
     package var followPaths: [String]
     /// Patterns of what is wanted whole, when the rest is only listed, in the file `.fsutil-metadata`; nil: everything.
-    package var wholePatterns: [String]?
+    package var contentPatterns: [String]?
     /// How a file that is already here is compared.
     package var comparison: Comparison
 

@@ -67,4 +67,4 @@ package struct RegistryToken: Sendable, Hashable {
 }
 
 /// An error that comes of the client: no other node would get a better answer.
-package protocol ClientFault: Error {}
+package protocol ClientCausedError: Error {}

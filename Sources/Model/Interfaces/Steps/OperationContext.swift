@@ -9,7 +9,7 @@ package struct OperationContext: Sendable {
     /// Receives the progress of items within the operation.
     package typealias Progress = @Sendable (ProgressStatus) -> Void
     /// One tree for each mount of a step, or each action of a file op, and the action that failed.
-    package typealias LeaveBehind = @Sendable (_ trees: [LayerChain?], _ action: Int?) -> Void
+    package typealias FailureHandler = @Sendable (_ trees: [LayerChain?], _ action: Int?) -> Void
 
     /// The client's session: secrets, SSH agents, registry credentials; nil when no client is behind the build.
     package var session: (any StepSession)?
@@ -22,7 +22,7 @@ package struct OperationContext: Sendable {
     /// Ids of cache mounts that begin empty for this build because another of its steps ignores the cache.
     package var resetMounts: Set<String> = []
     /// Takes what a failed operation leaves behind; nil where nobody will look into it.
-    package var leaveBehind: LeaveBehind?
+    package var onFailure: FailureHandler?
     /// How much the operation may write; nil for no limit.
     package var diskLimit: StepDiskLimit?
 

@@ -166,7 +166,7 @@ package enum PeerMessage {
     }
 
     /// Adds what was moved for a step to the message of its end.
-    package static func set(_ moved: MovedBytes, in message: inout Peerbuild_Peer_V1_ExecuteEvent.Finished) {
+    package static func set(_ moved: TransferredBytes, in message: inout Peerbuild_Peer_V1_ExecuteEvent.Finished) {
         message.pulledBytes = moved.pulled
         message.deduplicatedBytes = moved.deduplicated
         message.resumedBytes = moved.resumed
@@ -177,8 +177,8 @@ package enum PeerMessage {
     }
 
     /// What a peer says that it moved: for people only.
-    package static func moved(_ message: Peerbuild_Peer_V1_ExecuteEvent.Finished) -> MovedBytes {
-        var moved = MovedBytes()
+    package static func moved(_ message: Peerbuild_Peer_V1_ExecuteEvent.Finished) -> TransferredBytes {
+        var moved = TransferredBytes()
         moved.pulled = max(0, message.pulledBytes)
         moved.deduplicated = max(0, message.deduplicatedBytes)
         moved.resumed = max(0, message.resumedBytes)
@@ -190,7 +190,7 @@ package enum PeerMessage {
     }
 
     /// Adds what was moved for an export to the message of its end.
-    package static func set(_ moved: MovedBytes, in message: inout Peerbuild_Peer_V1_ExportEvent.Done) {
+    package static func set(_ moved: TransferredBytes, in message: inout Peerbuild_Peer_V1_ExportEvent.Done) {
         message.pulledBytes = moved.pulled
         message.deduplicatedBytes = moved.deduplicated
         message.resumedBytes = moved.resumed
@@ -199,8 +199,8 @@ package enum PeerMessage {
     }
 
     /// What a peer says that it moved for an export: for people only.
-    package static func moved(_ message: Peerbuild_Peer_V1_ExportEvent.Done) -> MovedBytes {
-        var moved = MovedBytes()
+    package static func moved(_ message: Peerbuild_Peer_V1_ExportEvent.Done) -> TransferredBytes {
+        var moved = TransferredBytes()
         moved.pulled = max(0, message.pulledBytes)
         moved.deduplicated = max(0, message.deduplicatedBytes)
         moved.resumed = max(0, message.resumedBytes)
@@ -209,7 +209,7 @@ package enum PeerMessage {
         return moved
     }
 
-    private static func served(_ moved: MovedBytes) -> [UInt64: Int64] {
+    private static func served(_ moved: TransferredBytes) -> [UInt64: Int64] {
         Dictionary(moved.served.map { ($0.rawValue, $1) }) { $0 &+ $1 }
     }
 

@@ -70,9 +70,9 @@ package struct UsageService: Sendable {
     ///
     /// - Throws: what `tell` throws.
     package func ask(
-        _ member: Member, _ request: UsageRequest, tell: @escaping @Sendable (UsageNews) async throws -> Void
+        _ member: Member, _ request: UsageRequest, tell: @escaping @Sendable (UsageEvent) async throws -> Void
     ) async throws {
-        let news: UsageNews
+        let news: UsageEvent
         do {
             if member.id == dialer.selfID {
                 news = .done(try await disk.answer(request) { try await tell(.record($0)) })
@@ -124,7 +124,7 @@ extension PeerMessage {
             case .list(let filters): $0.filters = filters
             case .prune(let policy):
                 $0.filters = policy.filters
-                $0.prune.all = policy.takesAll
+                $0.prune.all = policy.includesAll
                 $0.prune.keepDuration = policy.keepDuration
                 $0.prune.reservedBytes = policy.reservedBytes
                 $0.prune.bytesMax = policy.bytesMax
@@ -138,7 +138,7 @@ extension PeerMessage {
         let prune = message.prune
         return .prune(
             GCPolicy(
-                filters: message.filters, takesAll: prune.all, keepDuration: max(0, prune.keepDuration),
+                filters: message.filters, includesAll: prune.all, keepDuration: max(0, prune.keepDuration),
                 reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin))
     }
 

@@ -25,7 +25,7 @@ package final class Prefetcher: Sendable {
         var current: (reading: SnapshotSelection, stop: AsyncStream<Void>.Continuation)?
         var giveWay: [CheckedContinuation<Void, Never>] = []
         /// What has come of trees that no step has read yet, oldest first.
-        var brought: [(tree: Digest, moved: MovedBytes)] = []
+        var brought: [(tree: Digest, moved: TransferredBytes)] = []
 
         /// Takes out what has one of these layers to bring.
         mutating func setAside(_ layers: Set<Digest>) -> [SnapshotSelection] {
@@ -81,20 +81,20 @@ package final class Prefetcher: Sendable {
     }
 
     /// What has come of a tree, once: it counts with the step that reads the tree first.
-    package func claim(_ tree: LayerChain) -> MovedBytes {
+    package func claim(_ tree: LayerChain) -> TransferredBytes {
         state.withLock { state in
             let mine = state.brought.filter { $0.tree == tree.id }
             state.brought.removeAll { $0.tree == tree.id }
-            return mine.reduce(MovedBytes()) { $0 + $1.moved }
+            return mine.reduce(TransferredBytes()) { $0 + $1.moved }
         }
     }
 
-    private func note(_ moved: MovedBytes, of tree: LayerChain) {
+    private func note(_ moved: TransferredBytes, of tree: LayerChain) {
         var early = moved
         early.prefetched = moved.pulled
         // The step itself counts what it does without.
         early.leftOut = 0
-        guard early != MovedBytes() else { return }
+        guard early != TransferredBytes() else { return }
         state.withLock { state in
             state.brought.append((tree.id, early))
             if state.brought.count > Self.broughtMax { state.brought.removeFirst() }

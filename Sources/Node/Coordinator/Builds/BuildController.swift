@@ -104,7 +104,7 @@ package final class BuildController: BuildBackend {
         return StepCrashes(coordinator: coordinator.dialer.selfID, earlier: client.crashes) {
             [log = build.progress.log] attempt, counts in
             guard client.hasOtherNodes else { return }
-            let status = StatusProgress(
+            let status = VertexStatus(
                 id: attempt.text, vertex: Digest.of([]), name: StepAttempt.statusName, current: counts ? 1 : 0,
                 timestamp: UnixTime.now())
             log.append(.status(status))

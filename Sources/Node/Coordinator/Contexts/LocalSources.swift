@@ -71,7 +71,7 @@ package actor LocalSources {
     ) async throws -> LayerChain {
         let source = Self.digest([request.name, hint, session.sharedKey])
         var patterns = [request.includePatterns, request.excludePatterns, request.followPaths]
-        if let whole = request.wholePatterns { patterns.append(["listed"] + whole) }
+        if let whole = request.contentPatterns { patterns.append(["listed"] + whole) }
         let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") })
         guard !session.sharedKey.isEmpty else {
             return try await keylessTree(request, name: name, session: session, progress: progress)

@@ -22,7 +22,7 @@ struct Export: Sendable {
     /// - Returns: the exporter response: the keys that clients read.
     func run(_ result: BuildResult) async throws -> [String: String] {
         var exporters = build.request.exporters
-        let asksSession = build.request.asksSessionForExporters
+        let asksSession = build.request.usesSessionExporter
         var response = ExportInput.responseMetadata(of: result.metadata)
         try checkPlatforms(of: result)
         guard !exporters.isEmpty || asksSession else {

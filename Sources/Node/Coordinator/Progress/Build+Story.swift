@@ -21,7 +21,7 @@ extension Build {
 
     var isShown: Bool { !request.isInternal && HistoryEntry.isReference(request.reference) }
 
-    var storyText: [UInt8]? { story?.text }
+    var timeline: [UInt8]? { story?.text }
 
     /// Notes what only the solver knows, before it forgets the build.
     func closeStory(failure: String?) async {

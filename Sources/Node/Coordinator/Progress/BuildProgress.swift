@@ -15,7 +15,7 @@ final class BuildProgress: Sendable {
         var vertices: [Digest: VertexProgress] = [:]
         var order: [Digest] = []
         var reports: [Digest: BuildReport.Vertex] = [:]
-        var exportMoved = MovedBytes()
+        var exportMoved = TransferredBytes()
         var notes = StoryNotes()
         /// Until it is shown.
         var link: String?
@@ -139,7 +139,7 @@ final class BuildProgress: Sendable {
 
     func status(of digest: Digest, _ status: ProgressStatus) {
         let now = UnixTime.now()
-        log.append(.status(StatusProgress(status, vertex: digest, started: now, at: now)))
+        log.append(.status(VertexStatus(status, vertex: digest, started: now, at: now)))
     }
 
     /// Returns the callback that shows progress within a vertex.
@@ -163,7 +163,7 @@ final class BuildProgress: Sendable {
         return (report?.outcome == .loaded ? .read : report?.outcome == .merged ? .shared : .ran, node)
     }
 
-    func addExport(_ moved: MovedBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
+    func addExport(_ moved: TransferredBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
 
     /// `name` is what a node is called.
     func report(reference: String, coordinator: String, name: (PeerID) -> String) -> BuildReport {

@@ -19,7 +19,7 @@ final class ProgressBroadcaster: Sendable {
         /// The node that clients are told of; empty for none.
         var node = ""
         /// The latest word on each thing inside the vertex.
-        var statuses: [StatusProgress] = []
+        var statuses: [VertexStatus] = []
         /// Bounded by what a step's output may be.
         var logs: [VertexLog] = []
         var end: (isCached: Bool, error: String)?
@@ -130,7 +130,7 @@ final class ProgressBroadcaster: Sendable {
         state.withLock { state in
             let index = state.statuses.firstIndex { $0.id == id }
             let started = index.flatMap { state.statuses[$0].completed == nil ? state.statuses[$0].started : nil }
-            let status = StatusProgress(update, vertex: digest, started: started ?? now, at: now)
+            let status = VertexStatus(update, vertex: digest, started: started ?? now, at: now)
             if let index { state.statuses[index] = status } else { state.statuses.append(status) }
             for build in state.builds { build.log.append(.status(status)) }
             for relay in state.relays { relay.status(update) }

@@ -58,7 +58,7 @@ struct InputRecording: Sendable {
             }
             let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
             var step = StepRecord(vertex, operation: operation, inputs: taken) { text in
-                secrets.reduce(masks.withoutLogins(text)) { $0.replacingOccurrences(of: $1, with: RecordedInputs.mask) }
+                secrets.reduce(masks.redactingCredentials(text)) { $0.replacingOccurrences(of: $1, with: RecordedInputs.mask) }
             }
             step.key = outcomes[vertex.digest]?.key.map { StepRecord.fingerprint($0.digest) } ?? ""
             (step.outcome, step.node) = progress.outcome(of: vertex.digest)
@@ -67,11 +67,11 @@ struct InputRecording: Sendable {
         inputs.listings = lister.listings
         let bytes = inputs.encoded
         guard bytes.count <= BuildInputs.bytesMax else { return nil }
-        let likeness = BuildFingerprint(
+        let fingerprint = BuildFingerprint(
             inputs, options: request.attributes,
             image: request.exporters.lazy.compactMap { $0.attributes["name"] }.first ?? "",
             directory: request.session?.sharedKey ?? "")
-        return RecordedInputs(bytes: bytes, likeness: likeness.words)
+        return RecordedInputs(bytes: bytes, fingerprint: fingerprint.words)
     }
 
     /// Values that a frontend may have written into names of steps, the longest first.

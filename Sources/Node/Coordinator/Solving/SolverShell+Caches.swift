@@ -38,7 +38,7 @@ extension SolverShell {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         // A peer may have just imported this result without those above it. Until its digest arrives, they would run.
-        let asksAll = hasMoved(id) || Solver.View.mightSpareSteps(id, in: solver)
+        let asksAll = hasFailedOver(id) || Solver.View.mightSpareSteps(id, in: solver)
         if let record = await records.find(key, asksAll: asksAll, accepts: filter(for: id)) {
             return handle(.lookedUp(id, key: key, record: record))
         }

@@ -11,18 +11,18 @@ internal import Solver
 /// Builds that go from home to home.
 extension SolverShell {
     /// Whether a build that wants the vertex has had another home, which may have known of results that this one does not.
-    func hasMoved(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasMoved } }
+    func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasFailedOver } }
 
     /// Lets the work outlive this home; returns the result if it ignores the cache and has run for an earlier home.
     func prepareForMoves(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
         work.link = client.link
         guard case .exec = work.vertex.operation.op else { return nil }
         work.copies = client.copies
-        guard client.traits.keepsReference, client.traits.hasMoved || !dialer.livePeers.isEmpty,
+        guard client.traits.keepsReference, client.traits.hasFailedOver || !dialer.livePeers.isEmpty,
             let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build.id, solver)
         else { return nil }
         work.keyInBuild = key
-        guard client.traits.hasMoved else { return nil }
+        guard client.traits.hasFailedOver else { return nil }
         return await records.find(key, asksAll: true) { [inputs = work.assignment.lineage] in
             $0.result.lineage.agrees(with: inputs)
         }

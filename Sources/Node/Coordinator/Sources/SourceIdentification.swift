@@ -85,7 +85,7 @@ struct SourceIdentification: Sendable {
             excludePatterns: try Self.list(attributes["local.excludepatterns"]),
             followPaths: try Self.list(attributes["local.followpaths"]),
             comparison: attributes["local.differ"] == "none" ? .none : .metadata)
-        request.wholePatterns = try Self.wholePatterns(attributes)
+        request.contentPatterns = try Self.contentPatterns(attributes)
         let label = "transferring \(name):"
         let received = Mutex<Int64>(0)
         let hint = attributes["local.sharedkeyhint"] ?? name
@@ -125,7 +125,7 @@ struct SourceIdentification: Sendable {
     }
 
     /// What of a directory is wanted when the rest is only to be listed; nil when everything is.
-    private static func wholePatterns(_ attributes: [String: String]) throws -> [String]? {
+    private static func contentPatterns(_ attributes: [String: String]) throws -> [String]? {
         let text = attributes["local.metadatatransfer"] ?? "false"
         guard let isEnabled = GoBool.parse(text) else {
             throw VertexFailure("invalid source attribute local.metadatatransfer=\(text): use true or false")

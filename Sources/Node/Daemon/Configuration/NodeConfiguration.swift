@@ -427,7 +427,7 @@ package struct NodeConfiguration: Sendable {
 
     /// The keys of a `[[worker.oci.gcpolicy]]` table.
     package static let gcPolicySettings: [Setting<DiskLimits.Policy>] = [
-        Setting(\.takesAll, .boolean, .file, key: "all", help: "Also evict shared and internal records"),
+        Setting(\.includesAll, .boolean, .file, key: "all", help: "Also evict shared and internal records"),
         Setting(
             \.filters, .list(.string()), .file, key: "filters",
             help: "Evict only records that match one of these filters, such as type==source.local"),

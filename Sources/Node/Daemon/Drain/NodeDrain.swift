@@ -93,7 +93,7 @@ final class NodeDrain: Sendable {
                     switch order {
                     case .end(let isLate): return (sight, isLate)
                     case .moveSteps: executing.executor.evictions.evict()
-                    case .handOver: door.sendsBuildsOn = true
+                    case .handOver: door.migratesBuilds = true
                     case .copy:
                         isCopying = true
                         group.addTask {
@@ -122,7 +122,7 @@ final class NodeDrain: Sendable {
 
     private func sight(isCopying: Bool) -> DrainState.Sight {
         var sight = DrainState.Sight()
-        sight.builds = max(builds.views.count, door.clientsAtWork(at: .now))
+        sight.builds = max(builds.views.count, door.activeClients(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current
         sight.steps = max(work.count, slots.running + slots.queued)

@@ -19,7 +19,7 @@ struct PageRoutes: Sendable {
     /// A step that says nothing sends a zero byte this often, or the server would close its connection as idle.
     private static let logBeat = Duration.seconds(10)
 
-    let cluster: any LiveCluster
+    let cluster: any DashboardStream
     let records: any RecordedBuilds
 
     /// Nil for a path that is not the page's.

@@ -50,7 +50,7 @@ struct ClaimRenewal: Sendable {
                 case .claims(let claims, let record):
                     kept = claims
                     if let record {
-                        result = result ?? .success(.finished(record, merged: true, moved: MovedBytes(), seconds: 0))
+                        result = result ?? .success(.finished(record, merged: true, moved: TransferredBytes(), seconds: 0))
                     }
                 }
                 guard let result else { continue }

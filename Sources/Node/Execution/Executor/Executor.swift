@@ -78,7 +78,7 @@ package struct Executor: Sendable {
                 }
             case .confirm(let holder):
                 effect = course.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
-            case .take(let record): return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
+            case .take(let record): return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .fail(let failure): return .failed(failure)
             case .runUnclaimed: return try await run(execution, observer)
             }
@@ -123,7 +123,7 @@ package struct Executor: Sendable {
             switch try await run.follow(.init(execution, observer)) {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
                 await claim.finish(.record(record))
-                return .finished(record, merged: true, moved: MovedBytes(), seconds: 0)
+                return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .failed(let failure) where failure.exitCode != nil && failure.blame == .work:
                 // It would fail again, and has shown its output.
                 await claim.finish(.failed(failure))
@@ -149,7 +149,7 @@ package struct Executor: Sendable {
             guard let known = usable(records.local(execution.key), for: execution) else {
                 return try await run(execution, shared.observer)
             }
-            return .finished(known, merged: true, moved: MovedBytes(), seconds: 0)
+            return .finished(known, merged: true, moved: TransferredBytes(), seconds: 0)
         }
         let told: ClaimOutcome? =
             switch result {
@@ -283,7 +283,7 @@ package struct Executor: Sendable {
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
         context.resetMounts = execution.resetMounts
-        context.leaveBehind = execution.leftovers?.taker
+        context.onFailure = execution.leftovers?.taker
         context.diskLimit = await disk.stepLimit
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation

@@ -19,7 +19,7 @@ extension FailureCause {
     package init(of error: any Error) {
         switch error {
         case let failure as VertexFailure: self = failure.blame
-        case is any ClientFault: self = .work
+        case is any ClientCausedError: self = .work
         case let error as OperationError: self = Self.of(error)
         case let error as SnapshotError: self = Self.of(error)
         case let error as SystemError: self = Self.of(error)

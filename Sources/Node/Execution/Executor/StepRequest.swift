@@ -99,7 +99,7 @@ package struct StepRequest: Sendable {
     /// How an execution ended.
     package enum Outcome: Sendable {
         /// `merged`: somebody else had run it meanwhile; nothing ran here.
-        case finished(FoundRecord, merged: Bool, moved: MovedBytes, seconds: Double)
+        case finished(FoundRecord, merged: Bool, moved: TransferredBytes, seconds: Double)
         case failed(VertexFailure)
         case inputLost(Int)
         /// It waited for a slot and has not begun; that node has a free one. A node that drains names itself.
@@ -123,7 +123,7 @@ final class FailedStepMounts: Sendable {
     private let state = Mutex<(trees: [LayerChain?], action: Int?)>(([], nil))
 
     /// Takes it from the operation.
-    var taker: OperationContext.LeaveBehind {
+    var taker: OperationContext.FailureHandler {
         { [self] trees, action in state.withLock { $0 = (trees, action) } }
     }
 

@@ -44,7 +44,7 @@ package struct PeerExportService: Sendable {
 
     private func export(
         _ request: ExportRunner.Request, _ progress: @escaping OperationContext.Progress
-    ) async throws -> (response: [String: String], moved: MovedBytes) {
+    ) async throws -> (response: [String: String], moved: TransferredBytes) {
         for draft in request.items.flatMap(\.statements) {
             guard try await runner.fetcher.fetchBlob(draft.predicate, first: request.coordinator) else {
                 throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
@@ -93,7 +93,7 @@ package struct PeerExportService: Sendable {
     /// A failure of the export itself is a `BuildError`; any other error means that the peer is lost, or cannot do it.
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
-    ) async throws -> (response: [String: String], moved: MovedBytes) {
+    ) async throws -> (response: [String: String], moved: TransferredBytes) {
         try await dialer.withStream(.export, to: peer) { stream in
             try await stream.send(message(request))
             while true {

@@ -97,7 +97,7 @@ final class RemoteClient: ClientSession {
 
     // MARK: What only the home node has
 
-    private struct CoordinatorOnlyError: ClientFault, CustomStringConvertible {
+    private struct CoordinatorOnlyError: ClientCausedError, CustomStringConvertible {
         var description: String { "only the home node of a build can read its client's files" }
     }
 

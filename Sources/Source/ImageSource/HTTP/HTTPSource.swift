@@ -19,7 +19,7 @@ package final class HTTPSource: Sendable {
     private let snapshots: SnapshotStore
     private let cache: HTTPSourceCache
     /// What addresses gave: the same for the rest of a session.
-    private let sessionCache = Mutex(SessionMemory<Digest, HTTPSourceCache.Entry>())
+    private let sessionCache = Mutex(SessionCache<Digest, HTTPSourceCache.Entry>())
 
     /// Makes a source that keeps validators of past downloads in `cacheDirectory`, which is made when needed.
     package init(

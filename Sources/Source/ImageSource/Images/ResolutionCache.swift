@@ -29,7 +29,7 @@ package actor ResolutionCache {
 
     private var entries: [Reference: [Entry]] = [:]
     private var order: [Reference] = []
-    private var sessions = SessionMemory<Reference, Descriptor>()
+    private var sessions = SessionCache<Reference, Descriptor>()
     private var served: Set<ServedManifest> = []
 
     package init() {}

@@ -1,5 +1,5 @@
 /// What was found out for a session, until the session is gone.
-package struct SessionMemory<Key: Hashable & Sendable, Value: Sendable> {
+package struct SessionCache<Key: Hashable & Sendable, Value: Sendable> {
     private struct Entry {
         weak var session: AnyObject?
         var values: [Key: Value] = [:]

@@ -7,7 +7,7 @@ internal import Synchronization
 ///
 /// The kernel reports changes (`EPOLLET`), and a socket remembers that there was one: so a task tries first and waits only
 /// after `EAGAIN`. The thread ends when its owner lets go of the watch.
-package final class SocketWatch: Sendable {
+package final class SocketPoller: Sendable {
     /// What the thread shares with its owner.
     final class Table: Sendable {
         private struct Entry {

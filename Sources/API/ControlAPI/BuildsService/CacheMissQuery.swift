@@ -6,7 +6,7 @@ package import CacheMiss
 internal import SwiftProtobuf
 
 /// Asks the cluster's history why steps of a build that has ended were not cached; any node can answer.
-package struct WhyQuestion: Sendable {
+package struct CacheMissQuery: Sendable {
     /// Records that are searched for a step, or for like builds: the newest ones.
     package static let recordsMax = 256
     /// Builds whose steps are read in search of a step's name; like builds that are compared.
@@ -44,7 +44,7 @@ package struct WhyQuestion: Sendable {
     private struct Record {
         let entry: HistoryEntry
         let blob: Digest
-        let likeness: BuildFingerprint
+        let fingerprint: BuildFingerprint
         let arguments: [String: String?]
     }
 
@@ -66,7 +66,7 @@ package struct WhyQuestion: Sendable {
         } else {
             let before = outlines.filter { $0.created < record.entry.created }
             let ranked = await records(of: before).compactMap { other in
-                record.likeness.rank(of: other.likeness).map { (rank: $0, record: other) }
+                record.fingerprint.rank(of: other.fingerprint).map { (rank: $0, record: other) }
             }.sorted { ($0.rank, $0.record.entry.created) > ($1.rank, $1.record.entry.created) }
             for other in ranked.prefix(Self.comparedMax) {
                 // Its nodes may have gone since they named it.
@@ -133,7 +133,7 @@ package struct WhyQuestion: Sendable {
         guard let message = try? Moby_Buildkit_V1_BuildHistoryRecord(serializedBytes: entry.document),
             let words = message.exporterResponse[RecordedInputs.key]?.split(separator: " ").map(String.init),
             let blob = words.first.flatMap({ Digest($0) }),
-            let likeness = BuildFingerprint(words: Array(words.dropFirst()))
+            let fingerprint = BuildFingerprint(words: Array(words.dropFirst()))
         else { return nil }
         var arguments: [String: String?] = [:]
         for (option, value) in message.frontendAttrs where option.hasPrefix("build-arg:") {
@@ -142,7 +142,7 @@ package struct WhyQuestion: Sendable {
                 value.contains(RecordedInputs.mask) || hiddenWords.contains { name.lowercased().contains($0) }
             arguments[name] = .some(isHidden ? nil : value)
         }
-        return Record(entry: entry, blob: blob, likeness: likeness, arguments: arguments)
+        return Record(entry: entry, blob: blob, fingerprint: fingerprint, arguments: arguments)
     }
 
     private func read(_ record: Record) async throws -> BuildComparison.Build {

@@ -3,9 +3,9 @@ import Testing
 
 @testable import ControlAPI
 
-struct CacheAttributesTests {
+struct FrontendCacheOptionsTests {
     @Test func `caches are also named in the options of a frontend`() throws {
-        let imports = try CacheAttributes.imports([
+        let imports = try FrontendCacheOptions.imports([
             "cache-imports": #"[{"Type":"local","Attrs":{"src":"/cache"}},{"Type":"gha","Attrs":null}]"#,
             "cache-from": "example.com/a:1, example.com/b,",
         ])
@@ -15,9 +15,9 @@ struct CacheAttributesTests {
                 CacheOption(type: "registry", attributes: ["ref": "example.com/a:1"]),
                 CacheOption(type: "registry", attributes: ["ref": "example.com/b"]),
             ])
-        #expect(try CacheAttributes.imports([:]).isEmpty)
+        #expect(try FrontendCacheOptions.imports([:]).isEmpty)
         let error = #expect(throws: BuildError.self) {
-            try CacheAttributes.imports(["cache-imports": #"[{"Attrs":{"secret_access_key":"word"}}]"#])
+            try FrontendCacheOptions.imports(["cache-imports": #"[{"Attrs":{"secret_access_key":"word"}}]"#])
         }
         #expect(error.map { "\($0)".contains("word") } == false)
     }

@@ -7,18 +7,18 @@ internal import SwiftProtobuf
 ///
 /// The notes say all that the list said, as BuildKit's clients read them: each entry as a protobuf message behind its
 /// length, which is four bytes, the lowest first.
-struct PartialList {
+struct MetadataOnlyFilter {
     /// Where the notes are, in the root; a sender's own file of that name counts for nothing.
     static let fileName = ".fsutil-metadata"
     /// Bytes of notes, which are in memory until the end: some two million entries.
-    private static let notesBytesMax = 256 << 20
+    private static let metadataBytesMax = 256 << 20
 
     private let wanted: PatternMatcher
     /// The directories that lead to the last entry and were only noted.
     private var parents: [Fsutil_Types_Stat] = []
     /// Regular files that are wanted: what a hard link may lead to.
     private var files: Set<String> = []
-    private(set) var notes: [UInt8] = []
+    private(set) var metadata: [UInt8] = []
     /// When the newest entry was changed, in nanoseconds since 1970.
     private(set) var newest: Int64 = 0
 
@@ -31,7 +31,7 @@ struct PartialList {
     mutating func take(_ entry: Fsutil_Types_Stat) throws -> [Fsutil_Types_Stat] {
         try SyncPath.validate(entry.path)
         guard entry.path != Self.fileName else { return [] }
-        try note(entry)
+        try record(entry)
         let parent = SyncPath.split(entry.path).parent
         while let last = parents.last, last.path != parent { parents.removeLast() }
         let type = GoFileMode.toStat(entry.mode) & S_IFMT
@@ -49,15 +49,15 @@ struct PartialList {
         return parents + [entry]
     }
 
-    private mutating func note(_ entry: Fsutil_Types_Stat) throws {
+    private mutating func record(_ entry: Fsutil_Types_Stat) throws {
         var options = BinaryEncodingOptions()
         options.useDeterministicOrdering = true
         let bytes: [UInt8] = try entry.serializedBytes(options: options)
-        guard notes.count + bytes.count < Self.notesBytesMax else {
-            throw FileSyncError.violation("the list of files has more than \(Self.notesBytesMax) bytes")
+        guard metadata.count + bytes.count < Self.metadataBytesMax else {
+            throw FileSyncError.protocolViolation("the list of files has more than \(Self.metadataBytesMax) bytes")
         }
-        withUnsafeBytes(of: UInt32(bytes.count).littleEndian) { notes.append(contentsOf: $0) }
-        notes += bytes
+        withUnsafeBytes(of: UInt32(bytes.count).littleEndian) { metadata.append(contentsOf: $0) }
+        metadata += bytes
         newest = max(newest, entry.modTime)
     }
 }

@@ -1,5 +1,5 @@
 /// The cluster as the live page and `peerbuild top` show it: a stream of lines, which docs/how-to/dashboard.md describes.
-package protocol LiveCluster: Sendable {
+package protocol DashboardStream: Sendable {
     /// Writes all that goes on, then each change, until the task is cancelled.
     ///
     /// Each piece has whole lines. Changes that a slow `write` has missed become one.

@@ -21,7 +21,7 @@ package struct APITelemetry: Sendable {
 }
 
 /// Tells operators of each build: a line of the log at its beginning and its end, BuildKit's metrics, and its span.
-struct BuildWatch: Sendable {
+struct BuildTelemetry: Sendable {
     typealias Request = Moby_Buildkit_V1_SolveRequest
 
     /// Longest value in a line of the log.
@@ -51,40 +51,40 @@ struct BuildWatch: Sendable {
     ) async throws -> Value {
         let traceparent = request.metadata[stringValues: "traceparent"].first { _ in true } ?? ""
         var scope = BuildScope(build: request.message.ref, traceparent: traceparent, spans: telemetry.spans)
-        var facts = Self.facts(of: request.message)
-        facts["client"] = (context.transportSpecific as? CallerConnection)?.caller ?? context.remotePeer
-        facts["home"] = telemetry.node
+        var fields = Self.fields(of: request.message)
+        fields["client"] = (context.transportSpecific as? CallerConnection)?.caller ?? context.remotePeer
+        fields["home"] = telemetry.node
         var span = scope.spans.map { Span("moby.buildkit.v1.Control/Solve", kind: .server, below: scope.span, in: $0) }
         scope.span = span?.context ?? scope.span
         span?.attributes = ["build.ref": scope.build, "rpc.system": "grpc"]
-        for (name, value) in facts { span?.attributes["peerbuild." + name] = value }
+        for (name, value) in fields { span?.attributes["peerbuild." + name] = value }
         // Clients probe a builder with builds of their own.
         let isProbe = request.message.internal
         return try await BuildScope.$current.withValue(scope) {
-            log("build began", facts, isProbe: isProbe)
+            log("build began", fields, isProbe: isProbe)
             let began = ContinuousClock.now
             var steps: StepCounts?
             let result: Result<Value, any Error>
             do { result = .success(try await body(&steps)) } catch { result = .failure(error) }
             var failure: RPCError?
-            if case .failure(let error) = result { failure = error as? RPCError ?? BuildFailure.rpcError(for: error) }
+            if case .failure(let error) = result { failure = error as? RPCError ?? ErrorStatus.rpcError(for: error) }
             let duration = began.duration(to: .now)
             span?.end(error: failure?.message)
             if !isProbe { count(failure, steps, duration) }
-            facts.merge(Self.facts(failure, steps, duration)) { $1 }
+            fields.merge(Self.fields(failure, steps, duration)) { $1 }
             if let steps, let report = await cluster.report(ofBuild: request.message.ref) {
-                facts.merge(Self.places(in: report, failed: failure == nil ? nil : steps.failed)) { $1 }
+                fields.merge(Self.places(in: report, failed: failure == nil ? nil : steps.failed)) { $1 }
             }
             let verb = failure.map { $0.code == .cancelled ? "was cancelled" : "failed" } ?? "succeeded"
-            log("build \(verb)", facts, isProbe: isProbe)
+            log("build \(verb)", fields, isProbe: isProbe)
             return try result.get()
         }
     }
 
-    private func log(_ text: String, _ facts: [String: String], isProbe: Bool) {
+    private func log(_ text: String, _ fields: [String: String], isProbe: Bool) {
         logger.log(
             level: isProbe ? .debug : .info, "\(text)",
-            metadata: facts.filter { !$0.value.isEmpty }.mapValues {
+            metadata: fields.filter { !$0.value.isEmpty }.mapValues {
                 .string(BuildScope.line($0, bytesMax: Self.valueBytesMax))
             })
     }
@@ -111,32 +111,32 @@ struct BuildWatch: Sendable {
         for vertex in report.vertices where vertex.outcome == .executed {
             counts[vertex.node, default: 0] += 1
         }
-        var facts = ["nodes": counts.sorted { $0.key < $1.key }.map { "\($0.key):\($0.value)" }.joined(separator: ",")]
-        guard let failed else { return facts }
-        facts["step"] = RecordedAttributes.withoutLogins(failed.name)
-        facts["node"] = report.vertices.first { $0.digest == failed.digest.description }?.node
-        return facts
+        var fields = ["nodes": counts.sorted { $0.key < $1.key }.map { "\($0.key):\($0.value)" }.joined(separator: ",")]
+        guard let failed else { return fields }
+        fields["step"] = SecretRedaction.redactingCredentials(failed.name)
+        fields["node"] = report.vertices.first { $0.digest == failed.digest.description }?.node
+        return fields
     }
 
-    private static func facts(of request: Request) -> [String: String] {
-        var facts: [String: String] = [:]
+    private static func fields(of request: Request) -> [String: String] {
+        var fields: [String: String] = [:]
         for (option, name) in shownOptions {
-            facts[name] = request.frontendAttrs[option].map(RecordedAttributes.withoutLogins)
+            fields[name] = request.frontendAttrs[option].map(SecretRedaction.redactingCredentials)
         }
-        if !request.frontend.isEmpty { facts["frontend"] = request.frontend }
+        if !request.frontend.isEmpty { fields["frontend"] = request.frontend }
         let outputs = request.exporters.map { exporter in
             exporter.type + (exporter.attrs["name"].map { ":" + $0 } ?? "")
         }
-        if !outputs.isEmpty { facts["output"] = outputs.joined(separator: ",") }
-        return facts
+        if !outputs.isEmpty { fields["output"] = outputs.joined(separator: ",") }
+        return fields
     }
 
-    private static func facts(_ failure: RPCError?, _ steps: StepCounts?, _ duration: Duration) -> [String: String] {
-        var facts = ["seconds": "\((duration / .milliseconds(1)).rounded() / 1_000)"]
-        facts["steps"] = steps.map { "\($0.total)" }
-        facts["cached"] = steps.map { "\($0.cached)" }
-        facts["error"] = failure.map { RecordedAttributes.withoutLogins($0.message) }
-        return facts
+    private static func fields(_ failure: RPCError?, _ steps: StepCounts?, _ duration: Duration) -> [String: String] {
+        var fields = ["seconds": "\((duration / .milliseconds(1)).rounded() / 1_000)"]
+        fields["steps"] = steps.map { "\($0.total)" }
+        fields["cached"] = steps.map { "\($0.cached)" }
+        fields["error"] = failure.map { SecretRedaction.redactingCredentials($0.message) }
+        return fields
     }
 }
 

@@ -4,7 +4,7 @@ internal import SwiftProtobuf
 /// What `Ping` says that builds may use; clients leave out, or refuse to send, what is not listed.
 ///
 /// Left out on purpose: caches in Azure's blob storage.
-enum Capabilities {
+enum APICapabilities {
     static let llb = messages([
         "source.image", "source.image.resolvemode", "source.image.checksum", "source.ocilayout",
         "source.local", "source.local.unique", "source.local.sessionid", "source.local.includepatterns",

@@ -6,26 +6,26 @@ internal import CacheMiss
 internal import Synchronization
 
 /// Reads the history for the live page.
-struct BuildRecords: RecordedBuilds {
+struct DashboardHistory: RecordedBuilds {
     /// In a record's `exporterResponse`: the digest of the blob with the build's lines.
-    static let storyKey = "peerbuild.story"
+    static let timelineKey = "peerbuild.story"
     /// Builds that the page lists.
     private static let newestMax = 50
     /// Pages that look at the same time share the list of builds.
-    private static let listAge = Duration.seconds(1)
+    private static let listMaxAge = Duration.seconds(1)
 
     let history: any BuildHistory
     let running: any RunningBuilds
 
     func newest() async -> [UInt8] {
-        let ended = await history.outlines(noOlderThan: Self.listAge).filter { $0.completed != nil && !$0.isDeleted }
+        let ended = await history.outlines(noOlderThan: Self.listMaxAge).filter { $0.completed != nil && !$0.isDeleted }
         return await history.entries(of: ended.suffix(Self.newestMax).map(\.reference)).flatMap(Self.line)
     }
 
     func story(of reference: String) async -> [UInt8]? {
         guard let (entry, record) = await record(of: reference), entry.completed != nil else { return nil }
         // A home of an earlier version has left no steps.
-        let digest = record.exporterResponse[Self.storyKey].flatMap { Digest($0) }
+        let digest = record.exporterResponse[Self.timelineKey].flatMap { Digest($0) }
         guard let blob = entry.blobs.first(where: { $0.digest == digest }), blob.size <= ItemTable.bytesMax else {
             return Self.line(entry)
         }
@@ -35,7 +35,7 @@ struct BuildRecords: RecordedBuilds {
     func why(of reference: String, step: String) async -> [UInt8] {
         var answer = ItemLine("")
         do {
-            let step = try await WhyQuestion(history: history).answer(step: step, build: reference).steps.first
+            let step = try await CacheMissQuery(history: history).answer(step: step, build: reference).steps.first
             let reasons = (step?.reasons ?? []).map { reason in
                 var object = ItemLine("")
                 object.add("text", reason.text)

@@ -6,12 +6,12 @@ internal import Interfaces
 ///
 /// Clients take that code for a builder that is not there yet: buildx and `buildctl --wait` ask again each second, and
 /// `peerbuild build` goes to its next address.
-struct DoorInterceptor: ServerInterceptor {
+struct AdmissionInterceptor: ServerInterceptor {
     private static let service = "moby.buildkit.v1.Control"
     /// The calls with which clients begin.
     private static let methods: Set<String> = ["Info", "ListWorkers", "Solve", "Status"]
 
-    let door: AdmissionGate
+    let gate: AdmissionGate
 
     func intercept<Input: Sendable, Output: Sendable>(
         request: StreamingServerRequest<Input>, context: ServerContext,
@@ -24,12 +24,12 @@ struct DoorInterceptor: ServerInterceptor {
             let caller = context.transportSpecific as? CallerConnection
         else { return try await next(request, context) }
         let isBuild = method == "Solve"
-        if let refusal = door.admit(caller.id, isBuild: isBuild, at: .now, isConnected: { caller.isOpen }) {
+        if let refusal = gate.admit(caller.id, isBuild: isBuild, at: .now, isConnected: { caller.isOpen }) {
             // A client that waits asks with `Info`. Behind a load balancer its next connection leads to another node.
-            if method == "Info" { caller.sendAway() }
+            if method == "Info" { caller.sendGoAway() }
             throw RPCError(code: .unavailable, message: refusal)
         }
-        defer { if isBuild { door.buildEnded(of: caller.id, at: .now) } }
+        defer { if isBuild { gate.buildEnded(of: caller.id, at: .now) } }
         return try await next(request, context)
     }
 }

@@ -5,7 +5,7 @@ internal import Files
 /// A client's key for a directory is little more than its last name, and `buildctl` gives none, so the tree that is here may
 /// come from another directory. Files that a script wrote in one go agree in size and time. A file that differs gives such a
 /// directory away.
-struct SpotCheck {
+struct ContentSampler {
     /// A file that agrees with the client's in all metadata.
     struct Candidate: Hashable {
         /// Its number in the client's list.
@@ -30,8 +30,8 @@ struct SpotCheck {
 
     init(isKeyless: Bool) { self.isKeyless = isKeyless }
 
-    mutating func noteUnchanged(_ file: Candidate) { if file.size > 0 { candidates.append(file) } }
-    mutating func noteChanged() { changed += 1 }
+    mutating func recordUnchanged(_ file: Candidate) { if file.size > 0 { candidates.append(file) } }
+    mutating func recordChanged() { changed += 1 }
 
     /// The files to compare, once the list is complete.
     ///
@@ -55,34 +55,34 @@ struct SpotCheck {
 }
 
 /// Compares files of a tree with the content that a client sends for them, and changes nothing.
-struct FileProbes {
+struct SampleVerifier {
     /// Files that are asked for and have not ended; a client stops reading requests while nobody reads its answers.
-    private static let askedMax = 64
+    private static let requestedMax = 64
 
     private let root: DirectoryHandle
-    private var waiting: ArraySlice<SpotCheck.Candidate>
-    private var asked: [UInt32: OpenFile] = [:]
+    private var waiting: ArraySlice<ContentSampler.Candidate>
+    private var requested: [UInt32: OpenFile] = [:]
     /// Whether a file was another one than the file here.
     private(set) var hasFailed = false
 
-    init(_ files: [SpotCheck.Candidate], in root: DirectoryHandle) {
+    init(_ files: [ContentSampler.Candidate], in root: DirectoryHandle) {
         self.root = root
         waiting = files[...]
     }
 
-    var isComplete: Bool { waiting.isEmpty && asked.isEmpty }
+    var isComplete: Bool { waiting.isEmpty && requested.isEmpty }
 
     /// The number of the next file to ask for, if there is room for one.
     mutating func next() throws(FileSyncError) -> UInt32? {
-        guard asked.count < Self.askedMax, let file = waiting.popFirst() else { return nil }
-        asked[file.id] = try root.openFile(file.path)
+        guard requested.count < Self.requestedMax, let file = waiting.popFirst() else { return nil }
+        requested[file.id] = try root.openFile(file.path)
         return file.id
     }
 
     /// Takes a piece of a file's content, the empty one at its end; false when the file is none of these.
     mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(FileSyncError) -> Bool {
-        guard let file = asked[id] else { return false }
-        if piece.isEmpty { asked[id] = nil }
+        guard let file = requested[id] else { return false }
+        if piece.isEmpty { requested[id] = nil }
         // At the end, one more byte shows whether the file here is longer.
         if try file.read(upTo: max(1, piece.count)) != Array(piece) {
             hasFailed = true

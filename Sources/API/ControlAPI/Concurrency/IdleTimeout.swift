@@ -2,15 +2,15 @@ internal import Synchronization
 
 /// Runs `operation`, which calls its argument with each sign of life; nil when none came for as long as `limit`, and the
 /// operation was cancelled.
-func withSilenceLimit<Value: Sendable>(
-    _ limit: Duration, _ operation: @escaping @Sendable (_ heard: @escaping @Sendable () -> Void) async throws -> Value
+func withIdleTimeout<Value: Sendable>(
+    _ timeout: Duration, _ operation: @escaping @Sendable (_ recordActivity: @escaping @Sendable () -> Void) async throws -> Value
 ) async throws -> Value? {
-    let ear = Ear()
+    let activity = ActivityClock()
     return try await withThrowingTaskGroup(of: Value?.self) { group in
-        group.addTask { try await operation { ear.heard() } }
+        group.addTask { try await operation { activity.recordActivity() } }
         group.addTask {
             while true {
-                let rest = limit - (ContinuousClock.now - ear.last)
+                let rest = timeout - (ContinuousClock.now - activity.last)
                 guard rest > .zero else { return nil }
                 try await Task.sleep(for: rest)
             }
@@ -21,9 +21,9 @@ func withSilenceLimit<Value: Sendable>(
 }
 
 /// When something was heard last.
-private final class Ear: Sendable {
+private final class ActivityClock: Sendable {
     private let state = Mutex(ContinuousClock.now)
 
     var last: ContinuousClock.Instant { state.withLock { $0 } }
-    func heard() { state.withLock { $0 = .now } }
+    func recordActivity() { state.withLock { $0 = .now } }
 }

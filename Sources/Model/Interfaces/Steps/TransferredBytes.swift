@@ -1,7 +1,7 @@
 package import ClusterModel
 
 /// Bytes of content that one piece of work moved, and that it did not have to move, by kind.
-package struct MovedBytes: Sendable, Hashable {
+package struct TransferredBytes: Sendable, Hashable {
     /// From other nodes.
     package var pulled: Int64 = 0
     /// Of `pulled`: what each node served.
@@ -19,7 +19,7 @@ package struct MovedBytes: Sendable, Hashable {
 
     package init() {}
 
-    package static func + (left: MovedBytes, right: MovedBytes) -> MovedBytes {
+    package static func + (left: TransferredBytes, right: TransferredBytes) -> TransferredBytes {
         var sum = left
         sum.pulled &+= right.pulled
         sum.served.merge(right.served) { $0 &+ $1 }

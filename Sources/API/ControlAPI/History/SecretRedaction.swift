@@ -5,12 +5,12 @@ internal import Interfaces
 /// A build's options as its record keeps them: without passwords and tokens.
 ///
 /// Records outlive their builds, and everybody who may build sees them.
-enum RecordedAttributes {
+enum SecretRedaction {
     /// What stands in place of a secret.
     static let mask = RecordedInputs.mask
     private static let secretWords = ["secret", "token", "passw", "credential", "access_key", "accesskey"]
 
-    static func withoutSecrets(_ attributes: [String: String]) -> [String: String] {
+    static func redactingSecrets(_ attributes: [String: String]) -> [String: String] {
         var kept = attributes
         for (name, value) in attributes {
             if isSecret(name), !value.isEmpty {
@@ -18,7 +18,7 @@ enum RecordedAttributes {
             } else if name == "cache-imports" || name == "cache-from" {
                 kept[name] = cacheOptions(value)
             } else {
-                kept[name] = withoutLogins(value)
+                kept[name] = redactingCredentials(value)
             }
         }
         return kept
@@ -32,7 +32,7 @@ enum RecordedAttributes {
     /// Masks the user part of addresses: tokens are used as names as well as as passwords.
     ///
     /// `ssh://git@host` stays: a name without a password opens nothing there.
-    static func withoutLogins(_ text: String) -> String {
+    static func redactingCredentials(_ text: String) -> String {
         guard text.contains("://"), text.contains("@") else { return text }
         var result = ""
         var rest = text[...]
@@ -66,9 +66,9 @@ enum RecordedAttributes {
     /// Sources of caches as JSON have attributes of their own; what is no such JSON are plain references.
     private static func cacheOptions(_ text: String) -> String {
         guard var sources = try? JSONDecoder().decode([CacheSource].self, from: Data(text.utf8)) else {
-            return withoutLogins(text)
+            return redactingCredentials(text)
         }
-        for index in sources.indices { sources[index].attributes = sources[index].attributes.map(withoutSecrets) }
+        for index in sources.indices { sources[index].attributes = sources[index].attributes.map(redactingSecrets) }
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return (try? encoder.encode(sources)).map { String(decoding: $0, as: UTF8.self) } ?? mask

@@ -10,7 +10,7 @@ internal import SwiftProtobuf
 /// A failed build as BuildKit's clients read it: a status with JSON details, in trailers of bounded size.
 ///
 /// Details are added while there is room, and a Dockerfile is sent without what its excerpt hides.
-enum BuildFailure {
+enum ErrorStatus {
     /// What the trailers may hold after encoding; Go's clients take 16 MiB, and `HTTP2Limits` 1 MiB.
     static let trailerBytesMax = 256 << 10
     /// Longest message in bytes of UTF-8, each of which may take three in a header.
