@@ -67,7 +67,7 @@ final class HistoryRecording: Sendable {
             $0.frontendAttrs = SecretRedaction.redactingSecrets(request.attributes)
             $0.exporters = request.exporters.map { exporter in
                 .with {
-                    $0.type = exporter.type.rawValue
+                    $0.type = exporter.type.description
                     $0.attrs = SecretRedaction.redactingSecrets(exporter.attributes)
                 }
             }

@@ -25,7 +25,7 @@ extension HTTP2Connection: SessionEvents {
         if !state.hasHead {
             // An interim answer.
             if fields[":status"]?.hasPrefix("1") == true { return }
-            if let fault = ResponseHead.fault(in: fields) {
+            if let fault = ResponseHead.error(in: fields) {
                 state.end = .failure(fault)
                 return
             }
