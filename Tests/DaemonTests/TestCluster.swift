@@ -40,7 +40,7 @@ struct TestCluster: Sendable {
             parameters.cluster.bind.port = 0
             parameters.process.keys = try keys(number)
             parameters.worker.slots = slots
-            parameters.httpLimits.retry = .seconds(1)
+            parameters.httpLimits.retryTimeout = .seconds(1)
             parameters.process.randomSeed = UInt64(number)
             parameters.process.startSeconds = UInt32(Date().timeIntervalSince1970)
             parameters.cluster.join = nodes.first.map { [$0.peerAddress] } ?? []

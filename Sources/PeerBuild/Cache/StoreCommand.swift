@@ -22,7 +22,7 @@ struct StoreCommand: AsyncParsableCommand {
         @Flag(help: "Quarantine corrupt layers and blobs") var repair = false
 
         func run() async throws {
-            try NamespaceEntry.enter()
+            try RootlessNamespace.enter()
             let store = try StoreVerification(root: root ?? LoadedConfiguration.defaultRoot, settingAside: repair)
             let damagedBlobs = try verifyBlobs(of: store)
             let damagedLayers = try verifyLayers(of: store)

@@ -27,7 +27,7 @@ package final class FileOperations: Sendable {
                         throw OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)
                     }
                     if let onFailure = context.onFailure {
-                        onFailure(run.leftBehind(), run.position)
+                        onFailure(run.commitPartialResults(), run.position)
                     }
                     throw error
                 }

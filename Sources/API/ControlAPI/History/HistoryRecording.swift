@@ -147,7 +147,7 @@ final class HistoryRecording: Sendable {
         let before = draft
         do {
             let timedOut = BuildError("nothing came within \(Self.partTimeout)")
-            draft = try await withTimeLimit(Self.partTimeout, orThrow: timedOut) {
+            draft = try await withTimeout(Self.partTimeout, orThrow: timedOut) {
                 var draft = before
                 try await add(&draft)
                 return draft

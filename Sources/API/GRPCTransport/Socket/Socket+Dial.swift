@@ -12,7 +12,7 @@ extension Socket {
     ///
     /// Throws a `SocketError`, with `ETIMEDOUT` after `limit`.
     package static func connect(path: String, within timeout: Duration, on poller: SocketPoller) async throws -> Socket {
-        try await withTimeLimit(timeout, orThrow: timedOut) { try await connect(path: path, on: poller) }
+        try await withTimeout(timeout, orThrow: timedOut) { try await connect(path: path, on: poller) }
     }
 
     /// Connects to the first address of `host` that accepts.
@@ -21,7 +21,7 @@ extension Socket {
     package static func connect(
         host: String, port: UInt16, within timeout: Duration, on poller: SocketPoller
     ) async throws -> Socket {
-        try await withTimeLimit(timeout, orThrow: timedOut) { try await connect(host: host, port: port, on: poller) }
+        try await withTimeout(timeout, orThrow: timedOut) { try await connect(host: host, port: port, on: poller) }
     }
 
     private static var timedOut: SocketError { SocketError("connect", number: ETIMEDOUT) }

@@ -186,7 +186,7 @@ final class Build: BuildHandle {
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
                 let (_, moved) = try await CoordinatorDiskFull.explaining("its result", at: node.snapshots.root) {
-                    try await TransferTally.counting {
+                    try await TransferStats.counting {
                         try await node.fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
                     }
                 }
@@ -233,7 +233,7 @@ final class Build: BuildHandle {
     ) async throws -> Value {
         let held = LayerPins(node.snapshots)
         defer { held.release() }
-        return try await DamagedData.retrying { _ in
+        return try await CorruptDataError.retrying { _ in
             let chain = try await localTree(of: reference, in: held)
             return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
         }
@@ -302,7 +302,7 @@ final class Build: BuildHandle {
     /// The record of a build has a provenance though its client asked for none; without one it is a record all the same.
     private func startHistoryProvenance(of result: BuildResult) async {
         guard !request.isInternal, provenance.withLock({ $0 == nil }),
-            let write = try? await withTimeLimit(
+            let write = try? await withTimeout(
                 Self.recordPatience, orThrow: CancellationError(),
                 { try await ProvenanceWriter(build: self, node: self.node).recorded(of: result) })
         else { return }
@@ -415,7 +415,7 @@ final class Build: BuildHandle {
     /// Throws `DamagedData` if a tree is no longer the result of its reference, as after a revocation.
     func checkCurrent(_ trees: [Tree]) async throws {
         for known in trees {
-            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw DamagedData() }
+            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
         }
     }
 

@@ -1,0 +1,214 @@
+internal import Cluster
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+internal import OCI
+internal import Solver
+internal import SwiftProtobuf
+internal import Tasks
+internal import Transfer
+
+/// The calls of the peer service `mounts`.
+struct MountClient: Sendable {
+    /// How long a member may send nothing; one that membership declares dead is given up at once.
+    static let idleTimeout = Duration.seconds(30)
+    /// How long a node may work on an answer: a snapshot or a merge of the largest mount on a slow disk.
+    static let workTimeout = Duration.seconds(1_800)
+    /// Tries of a call whose link breaks, or of a merge whose transfer fails.
+    static let attemptsMax = 3
+    /// How often waits look at their condition; also the pause before a retry.
+    static let pollInterval = Duration.milliseconds(200)
+
+    let dialer: any PeerDialer
+
+    /// The status of a mount at each of `peers`; nil for those that did not answer.
+    func find(_ key: String, _ generation: MountGeneration, at peers: [PeerID]) async -> [(PeerID, MountStatus?)] {
+        await withTaskGroup(of: (PeerID, MountStatus?).self) { group in
+            for peer in peers {
+                group.addTask {
+                    guard
+                        case .status(let status) = try? await call(
+                            .find(generation), about: key, at: peer, then: { $0 })
+                    else { return (peer, nil) }
+                    return (peer, status)
+                }
+            }
+            return await group.reduce(into: [(PeerID, MountStatus?)]()) { $0.append($1) }
+        }
+    }
+
+    /// Sends a request that `done` answers.
+    ///
+    /// - Throws: the peer's refusal, or the failure of the call.
+    func request(_ message: MountMessage, about key: String, at peer: PeerID) async throws {
+        guard case .done(let refusal) = try await call(message, about: key, at: peer, then: { $0 }) else {
+            throw PeerCallError.malformed("an answer to another request")
+        }
+        guard refusal.isEmpty else { throw VertexFailure(refusal) }
+    }
+
+    /// Sends a request and runs `body` with the answer while the stream stays open.
+    func call<Value>(
+        _ message: MountMessage, about key: String, at peer: PeerID, then body: (MountMessage) async throws -> Value
+    ) async throws -> Value {
+        var attempt = 1
+        while true {
+            let (stream, response): (any PeerStream, MountMessage)
+            do { (stream, response) = try await send(message.encoded(about: key), at: peer) } catch {
+                if case PeerCallError.timedOut = error { throw error }
+                guard attempt < Self.attemptsMax, dialer.isLive(peer) else { throw error }
+                attempt += 1
+                try await Task.sleep(for: Self.pollInterval)
+                continue
+            }
+            defer { stream.reset() }
+            return try await body(response)
+        }
+    }
+
+    private func send(_ request: [UInt8], at peer: PeerID) async throws -> (any PeerStream, MountMessage) {
+        let stream = try await whileLive(peer) { try await dialer.open(.mounts, to: peer) }
+        do {
+            try await stream.send(request)
+            let end = ContinuousClock.now + Self.workTimeout
+            while ContinuousClock.now < end {
+                guard let bytes = try await whileLive(peer, { try await Self.receive(on: stream) }) else {
+                    throw PeerCallError.ended
+                }
+                let response = try MountMessage.decode(bytes).message
+                if response != .working { return (stream, response) }
+            }
+            throw PeerCallError.timedOut(.mounts, peer)
+        } catch {
+            stream.reset()
+            throw error
+        }
+    }
+
+    /// Runs `work` for at most `idleTimeout`, and only as long as the peer is a live member.
+    private func whileLive<Value: Sendable>(
+        _ peer: PeerID, _ work: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        try await withThrowingTaskGroup(of: Value.self) { group in
+            defer { group.cancelAll() }
+            group.addTask { try await work() }
+            group.addTask {
+                let end = ContinuousClock.now + Self.idleTimeout
+                repeat {
+                    try await Task.sleep(for: Self.pollInterval)
+                } while ContinuousClock.now < end && dialer.isLive(peer)
+                throw PeerCallError.timedOut(.mounts, peer)
+            }
+            guard let value = try await group.next() else { throw CancellationError() }
+            return value
+        }
+    }
+
+    /// The next message of a stream, which a cancellation resets.
+    static func receive(on stream: any PeerStream) async throws -> [UInt8]? {
+        try await withTaskCancellationHandler {
+            try await stream.receive()
+        } onCancel: {
+            stream.reset()
+        }
+    }
+}
+
+/// What a node has of a cache mount, in all its directories together.
+struct MountStatus: Hashable, Sendable {
+    var generation: MountGeneration
+    /// The writes that its snapshots contain.
+    var vector = VersionVector()
+    /// Why it has further writes that it cannot give to other nodes.
+    var failure: TrackedMount.Failure?
+}
+
+/// A message about a cache mount.
+enum MountMessage: Hashable, Sendable {
+    /// Asks for `status`, once the writes of all finished steps are in snapshots; names the requester's generation.
+    case find(MountGeneration)
+    case status(MountStatus)
+    /// Asks for a `snapshot` of a generation with writes that the vector lacks. It stays pinned until the stream ends.
+    case open(generation: UInt64, beyond: VersionVector)
+    case snapshot(TrackedMount.Snapshot?)
+    /// This layer did not arrive: verify it, and replace it if it is damaged; `done` answers.
+    case verify(Digest)
+    /// Merge the sender's replica, of so many bytes: at once if the sender drains, else when idle; `done` answers.
+    case replicate(id: String, bytes: Int64, isUrgent: Bool)
+    /// Empty for success; else the reason for the failure.
+    case done(refusal: String)
+    /// The answer is being prepared.
+    case working
+
+    private static let textBytesMax = TrackedMount.idBytesMax
+
+    func encoded(about key: String) throws -> [UInt8] {
+        var message = Peerbuild_Peer_V1_MountMessage()
+        message.key = key
+        switch self {
+        case .find(let generation): message.find = Self.data(generation.encode)
+        case .status(let status):
+            message.status.generation = Self.data(status.generation.encode)
+            message.status.vector = Self.data(status.vector.encode)
+            message.status.failure = Self.cut(status.failure?.reason ?? "")
+            message.status.permanent = status.failure?.isPermanent == true
+        case .open(let generation, let vector):
+            (message.open.generation, message.open.vector) = (generation, Self.data(vector.encode))
+        case .snapshot(nil): message.noSnapshot = true
+        case .snapshot(let snapshot?):
+            message.snapshot.layer = PeerMessage.layer(snapshot.layer)
+            message.snapshot.vector = Self.data(snapshot.vector.encode)
+        case .verify(let layer): message.verify = Data(layer.bytes)
+        case .replicate(let id, let bytes, let isUrgent):
+            message.replicate = .with { ($0.id, $0.bytes, $0.urgent) = (Self.cut(id), bytes, isUrgent) }
+        case .done(let refusal): message.done = Self.cut(refusal)
+        case .working: message.working = true
+        }
+        return try message.serializedBytes()
+    }
+
+    static func decode(_ bytes: [UInt8]) throws -> (key: String, message: MountMessage) {
+        let message = try Peerbuild_Peer_V1_MountMessage(serializedBytes: bytes)
+        // The key becomes a part of a path.
+        guard Digest(hex: message.key) != nil else { throw PeerCallError.malformed("an invalid cache mount key") }
+        return (message.key, try decode(message.kind))
+    }
+
+    private static func decode(_ kind: Peerbuild_Peer_V1_MountMessage.OneOf_Kind?) throws -> MountMessage {
+        switch kind {
+        case .find(let generation): return .find(try read(generation, MountGeneration.init(from:)))
+        case .status(let message):
+            var status = MountStatus(generation: try read(message.generation, MountGeneration.init(from:)))
+            status.vector = try read(message.vector, VersionVector.init(from:))
+            if !message.failure.isEmpty {
+                status.failure = .init(reason: cut(message.failure), isPermanent: message.permanent)
+            }
+            return .status(status)
+        case .open(let open):
+            return .open(generation: open.generation, beyond: try read(open.vector, VersionVector.init(from:)))
+        case .noSnapshot: return .snapshot(nil)
+        case .snapshot(let snapshot):
+            let vector = try read(snapshot.vector, VersionVector.init(from:))
+            return .snapshot(.init(layer: try PeerMessage.layer(snapshot.layer), vector: vector))
+        case .verify(let layer): return .verify(try PeerMessage.digest(layer))
+        case .replicate(let offer) where (0...LayerDescriptor.bytesMax).contains(offer.bytes):
+            return .replicate(id: cut(offer.id), bytes: offer.bytes, isUrgent: offer.urgent)
+        case .done(let refusal): return .done(refusal: cut(refusal))
+        case .working: return .working
+        case .replicate, nil: throw PeerCallError.malformed("an invalid message about a cache mount")
+        }
+    }
+
+    private static func cut(_ text: String) -> String { String(decoding: text.utf8.prefix(textBytesMax), as: UTF8.self) }
+
+    private static func data(_ encode: (inout ByteWriter) -> Void) -> Data {
+        var writer = ByteWriter()
+        encode(&writer)
+        return Data(writer.bytes)
+    }
+
+    private static func read<Value>(_ data: Data, _ decode: (inout ByteReader) throws -> Value) throws -> Value {
+        var reader = ByteReader([UInt8](data))
+        return try decode(&reader)
+    }
+}
