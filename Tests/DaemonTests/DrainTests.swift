@@ -86,7 +86,7 @@ struct DrainTests {
                 }
                 try await TestCluster.wait("the step runs") { other.slots.current.running == 1 }
                 async let waiting = try? Self.drain("n1", from: coordinator, within: .seconds(3_600))
-                try await TestCluster.wait("the drain has begun") { other.door.refusal != nil }
+                try await TestCluster.wait("the drain has begun") { other.admissionGate.refusal != nil }
                 for name in ["n1", "n0"] { try await coordinator.setDraining(node: name, false) }
                 #expect(await waiting == nil)
                 try await TestCluster.wait("the home takes steps") { other.cluster.livePeers.allSatisfy(\.takesWork) }
@@ -151,17 +151,17 @@ struct DrainTests {
     }
 
     @Test func `the door lets clients at work go on, and nobody holds it by asking`() {
-        let (door, objects, start) = (AdmissionGate(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
+        let (admissionGate, objects, start) = (AdmissionGate(), [NSObject(), NSObject(), NSObject()], ContinuousClock.now)
         func admits(_ client: Int, isBuild: Bool = false, at seconds: Int) -> Bool {
-            door.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) { true }
+            admissionGate.admit(ObjectIdentifier(objects[client]), isBuild: isBuild, at: start + .seconds(seconds)) { true }
                 == nil
         }
         var answers = [admits(0, isBuild: true, at: 0), admits(1, at: 0)]
-        door.refusal = "no"
+        admissionGate.refusal = "no"
         answers += [admits(2, at: 1), admits(1, at: 4), admits(1, at: 6), admits(0, at: 100)]
-        door.buildEnded(of: ObjectIdentifier(objects[0]), at: start + .seconds(100))
+        admissionGate.buildEnded(of: ObjectIdentifier(objects[0]), at: start + .seconds(100))
         #expect(answers == [true, true, false, true, false, true])
-        #expect([104, 105].map { door.activeClients(at: start + .seconds($0)) } == [1, 0])
+        #expect([104, 105].map { admissionGate.activeClients(at: start + .seconds($0)) } == [1, 0])
     }
 
     @Test func `a root of a newer or damaged version is refused, and keeps its layers`() throws {

@@ -25,7 +25,7 @@ extension Node: LiveSource {
         var sight = NodeSnapshot()
         sight.disk = FileSystem.space(at: root.path)
         sight.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
-        sight.drain = door.refusal == nil ? nil : server.drains.own.lastProgress
+        sight.drain = admissionGate.refusal == nil ? nil : server.drains.own.lastProgress
         sight.warnings = await peers.cluster.warnings
         if let lack = executing.fitness.lack { sight.warnings.insert("gets no steps: \(lack)", at: 0) }
         return sight

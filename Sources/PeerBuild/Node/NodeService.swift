@@ -90,7 +90,7 @@ final class RunningNode: Sendable {
             let server = try APIServer(
                 addresses: configuration.api.serverAddresses, inherited: inherited, tls: configuration.api.tls,
                 backend: node.builds, cache: node,
-                history: node.history, cluster: node, running: node.history, live: node.live.cluster, gate: node.door,
+                history: node.history, cluster: node, running: node.history, live: node.live.cluster, gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)

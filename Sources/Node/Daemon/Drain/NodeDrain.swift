@@ -17,7 +17,7 @@ final class NodeDrain: Sendable {
     /// Between two pieces of news, so that a listener can tell a slow drain from a lost one.
     private static let progressInterval = Duration.seconds(1)
 
-    let door = AdmissionGate()
+    let admissionGate = AdmissionGate()
     let work = PeerCallCounter()
     private let name: String
     /// For drains that name no limit.
@@ -44,7 +44,7 @@ final class NodeDrain: Sendable {
     /// Keeps new steps from the node, or takes it back into service as a whole, which ends a drain.
     func setCordoned(_ isCordoned: Bool) async throws(DrainError) {
         guard isCordoned || !isStopping.load(ordering: .acquiring) else { throw .stopping(name) }
-        if !isCordoned { door.refusal = nil }
+        if !isCordoned { admissionGate.refusal = nil }
         await peers.cluster.setDraining(isCordoned)
     }
 
@@ -55,7 +55,7 @@ final class NodeDrain: Sendable {
     /// - Throws: `DrainError.uncordoned`, `CancellationError`, and the errors of `tell`.
     func run(within timeout: Duration?, beforeStop: Bool = false, onProgress: Listener) async throws {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
-        door.refusal =
+        admissionGate.refusal =
             isStopping.load(ordering: .acquiring)
             ? "node \(name) is stopping and begins no more builds; use another node of its cluster"
             : "node \(name) is drained and begins no builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
@@ -87,13 +87,13 @@ final class NodeDrain: Sendable {
             var state = DrainState(limit: timeout)
             var (isCopying, reportedAt, wakeup) = (false, began, Wakeup.poll)
             while true {
-                guard door.refusal != nil else { throw DrainError.uncordoned(name) }
+                guard admissionGate.refusal != nil else { throw DrainError.uncordoned(name) }
                 let sight = sight(isCopying: isCopying)
                 for order in state.orders(for: sight, after: .now - began) {
                     switch order {
                     case .end(let isLate): return (sight, isLate)
                     case .moveSteps: executing.executor.evictions.evict()
-                    case .handOver: door.migratesBuilds = true
+                    case .handOver: admissionGate.migratesBuilds = true
                     case .copy:
                         isCopying = true
                         group.addTask {
@@ -122,7 +122,7 @@ final class NodeDrain: Sendable {
 
     private func sight(isCopying: Bool) -> DrainState.Sight {
         var sight = DrainState.Sight()
-        sight.builds = max(builds.views.count, door.activeClients(at: .now))
+        sight.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
         // Steps whose home was lost have a slot and no stream.
         let slots = executing.slots.current
         sight.steps = max(work.count, slots.running + slots.queued)
@@ -200,7 +200,7 @@ struct DrainFormatter {
 /// The drain operations of the client API and of a shutdown.
 extension Node {
     /// Says which clients the node's client API lets begin builds.
-    package var door: AdmissionGate { server.drains.own.door }
+    package var admissionGate: AdmissionGate { server.drains.own.admissionGate }
 
     package func setDraining(node name: String, _ draining: Bool) async throws {
         try await server.drains.request(name, .cordon(draining)) { _ in }

@@ -26,7 +26,7 @@ package struct Routes: Sendable {
     package func answer(_ request: HTTPServerRequest) async -> HTTPServerResponse {
         switch request.path {
         case "/livez": return .text("ok")
-        case "/readyz" where node.door.refusal != nil: return .text("draining", status: 503)
+        case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
         case "/metrics": return await metrics.response()
