@@ -1,0 +1,106 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Coordinator
+internal import Execution
+internal import Gossip
+internal import OCI
+internal import Scheduler
+internal import Snapshots
+internal import Solver
+internal import Worker
+
+/// What a node says of its load and of what it holds.
+extension Node {
+    private static let loadReportInterval = Duration.seconds(1)
+
+    /// Reports the load again and again until the task is cancelled.
+    func watchLoad() async {
+        while !Task.isCancelled {
+            await reportLoad()
+            await refreshBlockedPorts()
+            await peers.stalls.poll()
+            do {
+                try await Task.sleep(for: Self.loadReportInterval)
+            } catch {
+                return
+            }
+        }
+    }
+
+    func reportLoad() async {
+        let capabilities = executing.runner.capabilities.node.capabilities
+        await peers.cluster.announce { $0.capabilities = capabilities }
+        let sample = await machine.sample()
+        let load = executing.slots.current
+        let position = await peers.digests.position
+        var record = LoadRecord()
+        record.slots = UInt16(clamping: executing.slots.count)
+        record.running = UInt16(clamping: load.running)
+        record.queued = UInt16(clamping: load.queued)
+        record.unplaced = UnplacedSteps(coordinator.unplacedSteps)
+        record.cpuBusy = sample.cpuBusy
+        record.memoryFree = sample.memoryFree
+        record.diskFree = sample.diskFree
+        record.platform = UInt8(clamping: settings.worker.platforms.firstIndex(of: .host) ?? 0)
+        record.keySet = await peers.keys.keySet
+        record.fault = executing.fitness.lack?.fault
+        if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
+        record.hasFoundCorruption = executing.integrity.recentDamage != nil
+        await peers.cluster.setLoad(record)
+        var holdings = CacheSummary()
+        holdings.cacheKeys = UInt32(clamping: position.count)
+        holdings.cacheBytes = UInt64(clamping: root.stores.snapshots.totals.bytes)
+        holdings.mapEpoch = position.epoch
+        holdings.mapSequence = position.sequence
+        await peers.cluster.setHoldings(holdings)
+    }
+}
+
+/// The steps and slots of the whole cluster, from the load records that gossip has delivered; nobody is asked.
+package struct ClusterLoad: Hashable, Sendable {
+    /// The load of one platform, or of all.
+    package struct Counts: Hashable, Sendable {
+        /// Steps that wait for a slot or for a node.
+        package var queued = 0
+        package var running = 0
+        /// Slots of the nodes that take new steps.
+        package var slots = 0
+
+        package init() {}
+    }
+
+    /// By `os/architecture`: the native platform of the node that has a step, or that an unplaced step needs.
+    package private(set) var platforms: [String: Counts] = [:]
+
+    /// The sum over all platforms.
+    package var total: Counts {
+        platforms.values.reduce(into: Counts()) { total, counts in
+            total.queued += counts.queued
+            total.running += counts.running
+            total.slots += counts.slots
+        }
+    }
+
+    init(members: [Member]) {
+        for member in members where member.isUp {
+            let load = member.load
+            let native = member.platforms.dropFirst(Int(load.platform)).first.flatMap { Platform($0) } ?? .host
+            let name = "\(native.os)/\(native.architecture)"
+            var counts = platforms[name] ?? Counts()
+            counts.queued += Int(load.queued)
+            counts.running += Int(load.running)
+            if member.takesWork, load.fault == nil { counts.slots += member.slots }
+            platforms[name] = counts
+            guard !load.unplaced.isEmpty else { continue }
+            for (architecture, count) in load.unplaced.counts {
+                platforms["linux/" + architecture, default: Counts()].queued += count
+            }
+        }
+    }
+}
+
+extension Node {
+    /// The load of the cluster as this node sees it.
+    package func clusterLoad() async -> ClusterLoad { ClusterLoad(members: await peers.cluster.allMembers) }
+}
