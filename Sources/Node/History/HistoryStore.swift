@@ -62,9 +62,9 @@ package final class HistoryStore: Sendable {
                     entries[entry.reference] = entry
                     continue
                 }
-                logger.warning("a build record is not whole and is dropped", metadata: ["build": "\(entry.reference)"])
+                logger.warning("dropping a build record with missing blobs", metadata: ["build": "\(entry.reference)"])
             } catch {
-                logger.warning("a build record cannot be read and is dropped", metadata: ["error": "\(path): \(error)"])
+                logger.warning("dropping an unreadable build record", metadata: ["error": "\(path): \(error)"])
             }
             unlink(path)
         }
@@ -107,7 +107,7 @@ package final class HistoryStore: Sendable {
     }
 
     /// Outside the lock: a reader may end in this call, which takes it.
-    private func tell() {
+    private func notifyReaders() {
         let readers = state.withLock { state in
             state.mark &+= 1
             return Array(state.readers.values)
@@ -122,7 +122,7 @@ package final class HistoryStore: Sendable {
         let use = blobs.lease()
         let replaced = state.withLock { $0.running.updateValue((entry, use), forKey: entry.reference) }
         replaced?.blobs.end()
-        tell()
+        notifyReaders()
     }
 
     /// Stores a record unless there is a later word on its reference; returns whether it was stored.
@@ -151,7 +151,7 @@ package final class HistoryStore: Sendable {
         ended?.blobs.end()
         // Of a record that was not taken, and of others that went while this build kept their blobs.
         removeUnwanted([entry])
-        tell()
+        notifyReaders()
     }
 
     /// Sets whether the record is kept whatever its age; false when there is none.
@@ -162,7 +162,7 @@ package final class HistoryStore: Sendable {
         guard entry.isPinned != isPinned else { return true }
         let count = isPinned ? state.withLock { $0.entries.values.count(where: \.isPinned) } : 0
         guard count < HistoryLimits.pinnedMax else {
-            throw BuildError("\(count) build records are pinned at this node, and no more can be: unpin or delete some")
+            throw BuildError("\(count) build records are pinned at this node, which is the maximum; unpin or delete some")
         }
         entry.isPinned = isPinned
         entry.generation &+= 1
@@ -192,7 +192,7 @@ package final class HistoryStore: Sendable {
         guard !expired.isEmpty else { return }
         for entry in expired { unlink("\(directory)/\(Self.name(of: entry.reference))") }
         removeUnwanted(expired)
-        tell()
+        notifyReaders()
     }
 
     /// Deletes the blobs of entries that are gone, as far as no other entry has them and nobody writes them just now.
@@ -206,7 +206,7 @@ package final class HistoryStore: Sendable {
                 do {
                     if try blobs.evict(blob) { state.unwanted.remove(blob) }
                 } catch {
-                    logger.warning("a blob of a build record cannot be deleted", metadata: ["error": "\(error)"])
+                    logger.warning("cannot delete a blob of a build record", metadata: ["error": "\(error)"])
                 }
             }
         }
@@ -236,7 +236,7 @@ package final class HistoryStore: Sendable {
             guard let file = try? FileDescriptor.open(path, O_RDONLY) else { continue }
             if fsync(file.number) != 0 {
                 logger.warning(
-                    "a build record is not on disk yet",
+                    "cannot sync a build record to disk",
                     metadata: ["error": "\(SystemError("fsync", path, code: errno))"])
             }
         }

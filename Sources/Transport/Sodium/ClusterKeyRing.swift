@@ -44,7 +44,7 @@ extension KeyRing where Key == ClusterKey {
         guard let first = keys.first, keys.count <= Self.keysMax else {
             throw SodiumError.malformed(
                 what: "holds \(keys.count) keys", place: path,
-                remedy: "put 1 to \(Self.keysMax) keys into it, one a line; `peerbuild keygen` makes them")
+                remedy: "put 1 to \(Self.keysMax) keys into it, one per line; `peerbuild keygen` makes them")
         }
         self.init(primary: first, others: Array(keys.dropFirst()))
     }

@@ -22,7 +22,7 @@ extension TunneledSession {
             root: directory, comparison: request.comparison == .none ? .none : comparison,
             wanted: request.contentPatterns, isPrivate: true)
         do {
-            let received = try await withIdleTimeout(Self.filesPatience) { [transport] recordActivity in
+            let received = try await withIdleTimeout(Self.filesTimeout) { [transport] recordActivity in
                 try await transport.withBulkCall(
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
                 ) { call in
@@ -40,7 +40,7 @@ extension TunneledSession {
             }
             guard let outcome = received else {
                 throw SessionError.timedOut(
-                    "the directory \(request.name)", seconds: Self.filesPatience.components.seconds)
+                    "the directory \(request.name)", seconds: Self.filesTimeout.components.seconds)
             }
             guard !outcome.isDifferentDirectory else {
                 var whole = request

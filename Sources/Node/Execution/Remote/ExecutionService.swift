@@ -155,7 +155,7 @@ package struct ExecutionService: Sendable {
                 $0.finished.seconds = seconds
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
-            case .givenBack(let node): $0.givenBackFor = node.rawValue
+            case .givenBack(let node): $0.requeuedFor = node.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             }
         }
